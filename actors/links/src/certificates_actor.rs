@@ -62,11 +62,17 @@ impl CertificatesActor {
 
     fn renew(&self, host: &HostId, request: &str) -> Result<RenewedCertificate, RenewError> {
         let refused = |why: String| RenewError::Refused { why };
-        let entry = self.directory.get(host).ok_or_else(|| RenewError::Unavailable {
-            why: format!("host {host} is not known here yet"),
-        })?;
+        let bound_to = match self.directory.get(host) {
+            Some(entry) => entry.key_hash,
+            // The directory has whom this host links to, so not itself; nobody else comes under its name.
+            None if *host == self.host => None,
+            None => {
+                let why = format!("host {host} is not known here yet");
+                return Err(RenewError::Unavailable { why });
+            }
+        };
         let issued = self.authority.issue(host, request).map_err(refused)?;
-        if entry.key_hash.is_some_and(|it| it != issued.key_hash) {
+        if bound_to.is_some_and(|it| it != issued.key_hash) {
             return Err(refused(format!("the name {host} is bound to another key")));
         }
         Ok(RenewedCertificate { certificate: issued.certificate, ca: issued.ca })

@@ -228,6 +228,20 @@ async fn until_shown(node: &Node, ends: kactor_protocol::Timestamp) {
 }
 
 #[test]
+fn a_lone_control_host_renews_its_own_certificate() {
+    let machine = Machine::start();
+    machine
+        .block_on(async {
+            let alone = Node::start(machine.env(), &Ca::new(), "a").await;
+            alone.certify();
+            let kept = alone.keep_fresh(None);
+            until("it is renewed", async || kept.borrow().is_some()).await;
+            assert_eq!(alone.report("certificates").await["renewed"], 1);
+        })
+        .unwrap();
+}
+
+#[test]
 fn a_host_can_not_renew_its_name_for_another_key() {
     let machine = Machine::start();
     machine
