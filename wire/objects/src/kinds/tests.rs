@@ -186,6 +186,15 @@ fn a_service_keeps_what_was_given_out() {
 }
 
 #[test]
+fn a_headless_service_that_is_replaced_without_its_none_stays_headless() {
+    let old = json!({"spec": {"type": "ClusterIP", "clusterIP": "None", "clusterIPs": ["None"]}});
+    let mut new = json!({"spec": {"type": "ClusterIP"}});
+    (kind("services").strategy.prepare_update)(&mut new, &old);
+    assert_eq!(new["spec"]["clusterIP"], "None");
+    assert_eq!(new["spec"]["clusterIPs"], json!(["None"]));
+}
+
+#[test]
 fn config_maps_and_secrets() {
     let mut out = faults(
         "configmaps",

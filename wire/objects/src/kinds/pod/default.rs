@@ -26,6 +26,9 @@ pub(super) fn pod(pod: &mut Value) {
         tree::put(spec_value, "enableServiceLinks", true);
     }
     // Pods only: a template stays as it was written.
+    if let Some(..0) = tree::integer(spec_value, "terminationGracePeriodSeconds") {
+        tree::put(spec_value, "terminationGracePeriodSeconds", 1);
+    }
     if tree::is_true(spec_value, "hostNetwork") {
         for list in ["containers", "initContainers"] {
             tree::each_mut(spec_value, list).for_each(host_ports);

@@ -116,6 +116,16 @@ fn a_resize_changes_cpu_and_memory_alone() {
 }
 
 #[test]
+fn a_negative_grace_period_is_one_second_and_has_room_for_a_sleep() {
+    let mut pod = minimal();
+    pod["spec"]["terminationGracePeriodSeconds"] = json!(-5);
+    pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 1}}});
+    let pod = defaulted(pod);
+    assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 1);
+    assert_eq!(printed(&validate::pod(&pod)), "");
+}
+
+#[test]
 fn a_mirror_pod_is_on_a_node() {
     let mut pod = defaulted(minimal());
     pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});

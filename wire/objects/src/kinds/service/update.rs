@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::{is_external, wants_cluster_ip, wants_node_ports};
+use super::{is_external, wants_node_ports};
 use crate::field_error::{FieldError, Path};
 use crate::meta::validate::FIELD_IS_IMMUTABLE;
 use crate::tree;
@@ -18,10 +18,9 @@ const STAYS: &str = "may not change once set";
 /// An update that leaves out what was given out keeps it. `clusterIPs` follows `clusterIP`, which older clients know alone.
 pub(super) fn keep_allocations(new: &mut Value, old: &Value) {
     let had = tree::text(old, "spec.clusterIP");
-    if wants_cluster_ip(old)
-        && wants_cluster_ip(new)
-        && tree::text(new, "spec.clusterIP").is_empty()
-    {
+    // `None` is kept, too.
+    let has_one = |it: &Value| tree::text(it, "spec.type") != "ExternalName";
+    if has_one(old) && has_one(new) && tree::text(new, "spec.clusterIP").is_empty() {
         tree::copy(new, old, "spec.clusterIP");
     }
     let now = tree::text(new, "spec.clusterIP").to_owned();
