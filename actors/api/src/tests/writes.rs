@@ -288,6 +288,33 @@ async fn scale_shows_and_sets_replicas() {
 }
 
 #[tokio::test]
+async fn who_applies_a_scale_owns_the_replicas_and_meets_their_owner() {
+    let world = World::new().await;
+    let before = world.create("deployments", deployment("web")).await.unwrap();
+    let apply = |spec: Value, conflicts: crate::Conflicts| {
+        let body = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": spec});
+        let (operation, at) = (Operation::Patch(PatchType::Apply), "deployments/web/scale");
+        let mut request = world.request(&User::api(), operation, world.resource(at), Some(body));
+        request.caller.field_manager = Some("scaler".to_owned());
+        request.options.conflicts = conflicts;
+        world.ask(request)
+    };
+    let silent = apply(json!({}), Default::default()).await.unwrap();
+    assert_eq!(silent["spec"]["replicas"], 2, "who names no replicas leaves those of others");
+    let status = apply(json!({"replicas": 5}), Default::default()).await.unwrap_err();
+    assert_eq!(status.code, 409);
+    assert_eq!(status.details.as_ref().unwrap().causes[0].field, ".spec.replicas");
+    let forced = apply(json!({"replicas": 5}), crate::Conflicts::Force).await.unwrap();
+    assert_eq!((&forced["kind"], &forced["spec"]["replicas"]), (&json!("Scale"), &json!(5)));
+    let after = world.get("deployments/web").await.unwrap();
+    assert_eq!(after["spec"]["template"], before["spec"]["template"]);
+    let entries = after["metadata"]["managedFields"].as_array().unwrap();
+    let own = entries.iter().find(|it| it["manager"] == "scaler").unwrap();
+    assert_eq!((&own["operation"], &own["subresource"]), (&json!("Apply"), &json!("scale")));
+    assert_eq!(own["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
+}
+
+#[tokio::test]
 async fn what_is_not_served_says_so() {
     let world = World::new().await;
     let missing = crate::Resource::new("batch", "v9", "jobs").in_namespace("default");

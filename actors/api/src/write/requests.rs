@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use kactor_objects::registry::{Access, Kind, PutOfAbsent, Subresource};
+use kactor_objects::registry::{Kind, PutOfAbsent, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::Uid;
 use serde_json::Value;
@@ -124,11 +124,9 @@ impl Api {
             return Err(fields::no_strategic_merge());
         }
         let writing = Writing::new(self, request, kind, sub);
-        // A Scale is not what managedFields are kept for: applying one is an update of `spec.replicas`.
-        let author = match (patch_type, sub.map(|it| it.access)) {
-            (PatchType::Apply, Some(Access::Scale))
-            | (PatchType::Json | PatchType::Merge | PatchType::Strategic, _) => Author::Update,
-            (PatchType::Apply, _) => Author::Apply,
+        let author = match patch_type {
+            PatchType::Json | PatchType::Merge | PatchType::Strategic => Author::Update,
+            PatchType::Apply => Author::Apply,
         };
         let patch = fields::decode_patch(request, patch_type, writing.body_kind())?;
         let uid = Uid::from(self.env().random_uuid());

@@ -5,7 +5,7 @@ use kactor_objects::status::Status;
 use kactor_objects::{FieldError, Path, meta, scale, tree};
 use kactor_protocol::store::{Precondition, Write};
 use kactor_store::Stored;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Decided, Writing};
 use crate::admission;
@@ -33,26 +33,34 @@ impl Writing<'_> {
         author: Author,
     ) -> Result<Change, Status> {
         let old = self.api.tree(self.kind, current, current.modified)?;
-        let mut new = match author {
-            Author::Update => {
-                let new = make(&old)?;
-                identity::check(&self.request.resource, &new)?;
-                new
-            }
-            Author::Apply => {
-                let applied = make(&old)?;
-                identity::check_applied(&self.request.resource, &applied)?;
-                self.check_revision(&applied, current)?;
-                fields::apply(Some(&old), &applied, &self.author())?
+        let made = make(&old)?;
+        match author {
+            Author::Update => identity::check(&self.request.resource, &made)?,
+            Author::Apply => identity::check_applied(&self.request.resource, &made)?,
+        }
+        self.check_revision(&made, current)?;
+        let new = match (author, self.scale()) {
+            (Author::Update, None) => made,
+            (Author::Update, Some(_)) => self.scaled(&old, &made)?,
+            (Author::Apply, None) => fields::apply(Some(&old), &made, &self.author())?,
+            (Author::Apply, Some(_)) => {
+                fields::apply(Some(&old), &self.applied_by(&old, made)?, &self.author())?
             }
         };
-        if author == Author::Update {
-            self.check_revision(&new, current)?;
-        }
-        if self.scale().is_some() {
-            new = self.scaled(&old, &new)?;
-        }
         Ok(Change { old, new, author })
+    }
+
+    /// What an applied `Scale` says of its object: the replicas, if it names them, and nothing else.
+    fn applied_by(&self, old: &Value, mut scale: Value) -> Result<Value, Status> {
+        let mut bare = json!({});
+        for field in ["apiVersion", "kind", "metadata.name"] {
+            tree::copy(&mut bare, old, field);
+        }
+        tree::fill(&mut scale, "metadata.name", meta::name(old));
+        match tree::at(&scale, "spec.replicas").is_null() {
+            true => Ok(bare),
+            false => self.scaled(&bare, &scale),
+        }
     }
 
     pub async fn decide_update(

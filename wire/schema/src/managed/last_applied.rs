@@ -38,7 +38,7 @@ pub(super) fn untouched(schema: &Schema, live: &Value, writer: &Writer<'_>) -> F
 
 /// Writes what the writer applied into the annotation, where there is one.
 pub(super) fn renew(object: &mut Value, config: &Value, writer: &Writer<'_>) {
-    if writer.manager != KUBECTL || annotation(object).is_none() {
+    if writer.manager != KUBECTL || writer.subresource == "scale" || annotation(object).is_none() {
         return;
     }
     let Some(annotations) = annotations_mut(object) else { return };
