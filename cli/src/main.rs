@@ -18,6 +18,7 @@ mod join;
 mod kept;
 mod kubeconfig_file;
 mod kubelet;
+mod kubelet_folder;
 mod leave;
 mod links;
 mod load_balancer_pool;

@@ -21,6 +21,7 @@ use kactor_network::prober::HostProber;
 use kactor_runtime::env::Env;
 
 use crate::data_dir::DataDir;
+use crate::kubelet_folder;
 use crate::machine_facts;
 use crate::pod_network;
 
@@ -224,6 +225,7 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
             let _ = std::fs::remove_dir(shared); // Stays while another instance has a folder in it.
         }
         unmount_driven(&dir.kubelet()).context("unmounting what storage drivers mounted")?;
+        kubelet_folder::remove_unused(Path::new(kubelet_folder::USUAL));
         // Of volumes that outlived their pods: what is mounted there is not ours to remove.
         unmount_inside(dir.root())
             .with_context(|| format!("unmounting below {}", dir.root().display()))?;

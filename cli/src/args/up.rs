@@ -77,7 +77,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "IP:PORT", help_heading = THIS_NODE)]
     pub kubelet_listen: Option<SocketAddr>,
     /// Where drivers of storage (CSI) and of devices have their sockets, and this node's volumes are mounted, as on other Kubernetes nodes.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet", help_heading = THIS_NODE)]
+    #[arg(long, value_name = "DIR", default_value = crate::kubelet_folder::USUAL, help_heading = THIS_NODE)]
     pub kubelet_dir: PathBuf,
 
     /// Addresses of pods.

@@ -1,0 +1,60 @@
+//! The folder where plugins meet a node. It is the machine's, not one kactor's: a purge removes it only when nobody uses it.
+
+use std::fs;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+/// Where plugins look for a kubelet.
+pub const USUAL: &str = "/var/lib/kubelet";
+/// What a node makes there.
+const FOLDERS: [&str; 4] = ["device-plugins", "plugins", "plugins_registry", "pods"];
+const SOCKET: &str = "device-plugins/kubelet.sock";
+
+/// Removes it if it holds only what a node made, and no node listens there.
+pub fn remove_unused(root: &Path) {
+    let socket = root.join(SOCKET);
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_ours = |it: fs::DirEntry| {
+        FOLDERS.iter().any(|name| it.file_name() == *name)
+            && entries(&it.path()).all(|it| it.path() == socket)
+    };
+    if !entries(root).all(is_ours) || UnixStream::connect(&socket).is_ok() {
+        return;
+    }
+    // Who comes meanwhile keeps what is not empty.
+    let _ = fs::remove_file(&socket);
+    for folder in FOLDERS {
+        let _ = fs::remove_dir(root.join(folder));
+    }
+    let _ = fs::remove_dir(root);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[test]
+    fn it_stays_while_a_node_listens_or_others_have_files_in_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().join("kubelet");
+        FOLDERS.iter().for_each(|it| fs::create_dir_all(root.join(it)).unwrap());
+        let is_whole = || FOLDERS.iter().chain([&SOCKET]).all(|it| root.join(it).exists());
+        let node = UnixListener::bind(root.join(SOCKET)).unwrap();
+        remove_unused(&root);
+        assert!(is_whole());
+        // A file in its place refuses as a socket does whose node is gone.
+        drop(node);
+        fs::remove_file(root.join(SOCKET)).unwrap();
+        fs::write(root.join(SOCKET), "").unwrap();
+        for others in ["config.yaml", "plugins/driver.sock"] {
+            fs::write(root.join(others), "").unwrap();
+            remove_unused(&root);
+            assert!(is_whole(), "{others}");
+            fs::remove_file(root.join(others)).unwrap();
+        }
+        remove_unused(&root);
+        assert!(!root.exists());
+    }
+}
