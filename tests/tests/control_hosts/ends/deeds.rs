@@ -181,8 +181,10 @@ impl CatchUp {
         let mut books = Books::new();
         let (mut ahead, mut behind) = two(&mut books);
         behind.save();
-        // So large that the log is cut above what the other one has.
-        books.write(&ahead.cluster, 2500, 16_000).unwrap();
+        // So many that the log is cut above what the other one has, and just enough bytes for a checkpoint: each large
+        // object is more ends to try, and they are all alike.
+        books.write(&ahead.cluster, 1600, 100).unwrap();
+        books.write(&ahead.cluster, 10, LARGE).unwrap();
         let is_held = |it: &Cluster| of_store(it, "checkpoint/index") >= Some(1500);
         ahead.until("the state holds most of it", is_held).unwrap();
         ahead.save();
