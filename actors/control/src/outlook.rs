@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_controllers::node_figures::NodeFigures;
+use kactor_controllers::queue_figures::QueueFigures;
 use kactor_protocol::store::Key;
 use kactor_scheduler::figures::Figures;
 use kactor_scheduler::{Configuration, Profile};
@@ -64,6 +65,7 @@ pub struct Outlook {
     seen: Arc<OnceLock<(SharedView, Vec<Profile>)>>,
     /// Counts once the control plane has started.
     pub(crate) figures: NodeFigures,
+    pub(crate) of_queues: Arc<OnceLock<QueueFigures>>,
     pub(crate) of_scheduler: Arc<OnceLock<Figures>>,
 }
 
@@ -78,10 +80,11 @@ impl Outlook {
         self.seen.get().map(|it| it.0.clone())
     }
 
-    /// What monitors read of the nodes and the scheduler, in Prometheus' text form.
+    /// What monitors read of the nodes, the controllers and the scheduler, in Prometheus' text form.
     pub fn metrics(&self) -> String {
         let Some(view) = self.view().map(|it| it.snapshot()) else { return String::new() };
         let mut text = self.figures.render(&view);
+        text.extend(self.of_queues.get().map(QueueFigures::render));
         text.extend(self.of_scheduler.get().map(|it| it.render(&view)));
         text
     }

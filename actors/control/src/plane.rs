@@ -75,7 +75,8 @@ impl ControlPlane {
             before_pass: self.settings.before_pass.clone(),
             sign: self.settings.sign.clone(),
         };
-        kactor_controllers::start::start_all(system, api, &view, &config)?;
+        let queues = kactor_controllers::start::start_all(system, api, &view, &config)?;
+        let _ = self.outlook.of_queues.set(queues);
         let figures = kactor_scheduler::start(system, api, &view, self.settings.scheduler.clone())?;
         let _ = self.outlook.of_scheduler.set(figures); // It is started once.
         let policies = Policies::new(&view);

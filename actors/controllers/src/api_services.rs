@@ -160,8 +160,7 @@ fn fault(server: &ServerPlace, view: &ClusterView) -> Option<(&'static str, Stri
         let why = format!("service/{name} in {namespace:?} is not listening on port {port}");
         return Some(("ServicePortError", why));
     };
-    let slices = view.endpoint_slices().in_namespace(namespace);
-    let mut slices = slices.filter(|it| it.service() == Some(name.as_str())).peekable();
+    let mut slices = view.endpoint_slices().using(namespace, name).peekable();
     if slices.peek().is_none() {
         let why = format!("cannot find endpointslices for service/{name} in {namespace:?}");
         return Some(("EndpointsNotFound", why));

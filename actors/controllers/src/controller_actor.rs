@@ -20,6 +20,7 @@ use serde_json::json;
 use crate::certificate_requests::Sign;
 use crate::controller::{Controller, Pass};
 use crate::plan::{Facts, Note, Plan, Verb};
+use crate::queue_figures::{QueueFigures, Tally};
 use crate::send::{Sender, Sent};
 use crate::work_queue::{Ended, WorkQueue};
 
@@ -27,6 +28,8 @@ use crate::work_queue::{Ended, WorkQueue};
 const KEYS_PER_TURN_MAX: usize = 64;
 /// Plans in flight at once.
 const PLANS_MAX: usize = 256;
+/// How often a queue that is not empty is counted for monitors.
+const COUNT_EVERY: Duration = Duration::from_millis(100);
 
 /// When a node was last heard of by message; leader hosts' sessions know.
 pub trait Liveness: Send + Sync {
@@ -46,6 +49,7 @@ pub struct Host {
     pub(crate) liveness: Option<Arc<dyn Liveness>>,
     pub(crate) before_pass: Option<BeforePass>,
     pub(crate) sign: Option<Sign>,
+    pub(crate) figures: QueueFigures,
 }
 
 pub(crate) struct ControllerActor<C: Controller> {
@@ -56,6 +60,8 @@ pub(crate) struct ControllerActor<C: Controller> {
     /// Counts reigns begun and ended here: what a former one left under way is ignored.
     era: u64,
     queue: WorkQueue,
+    tally: Tally,
+    count_at: Duration,
     facts: BTreeMap<Key, Facts>,
     memory: BTreeMap<Key, C::Memory>,
     alarm: Option<SpawnHandle>,
@@ -67,7 +73,7 @@ pub(crate) struct ControllerActor<C: Controller> {
 }
 
 impl<C: Controller> ControllerActor<C> {
-    pub(crate) fn new(controller: Arc<C>, host: Host) -> Self {
+    pub(crate) fn new(controller: Arc<C>, host: Host, tally: Tally) -> Self {
         Self {
             controller,
             reporter: C::REPORTER.into(),
@@ -75,6 +81,8 @@ impl<C: Controller> ControllerActor<C> {
             reign: None,
             era: 0,
             queue: WorkQueue::default(),
+            tally,
+            count_at: Duration::ZERO,
             facts: BTreeMap::new(),
             memory: BTreeMap::new(),
             alarm: None,
@@ -112,6 +120,7 @@ impl<C: Controller> ControllerActor<C> {
         self.reign = reign;
         self.era += 1;
         self.queue = WorkQueue::default();
+        self.tally.due(0);
         self.facts.clear();
         self.memory.clear();
         if reign.is_some() {
@@ -151,8 +160,13 @@ impl<C: Controller> ControllerActor<C> {
         }
         let room = PLANS_MAX.saturating_sub(self.queue.n_running());
         let now = self.host.system.env().monotonic();
-        for key in self.queue.take_due(now, KEYS_PER_TURN_MAX.min(room)) {
+        for (key, waited) in self.queue.take_with_waits(now, KEYS_PER_TURN_MAX.min(room)) {
+            self.tally.began(waited);
             self.pass(key, ctx);
+        }
+        if now >= self.count_at || self.queue.next_deadline().is_none_or(|it| it > now) {
+            self.tally.due(self.queue.n_due(now));
+            self.count_at = now + COUNT_EVERY;
         }
         self.arm(ctx);
     }
@@ -176,6 +190,7 @@ impl<C: Controller> ControllerActor<C> {
         let facts = self.facts_of(&key);
         let view = self.host.view.snapshot();
         let mut memory = self.memory.remove(&key).unwrap_or_default();
+        let began = self.host.system.env().monotonic();
         let planned = self.host.system.step(|| {
             if let Some(before) = &self.host.before_pass {
                 before(C::NAME, &key);
@@ -184,6 +199,8 @@ impl<C: Controller> ControllerActor<C> {
             let pass = Pass { view: &view, key: &key, facts: &facts, now };
             self.controller.reconcile(&pass, &mut memory)
         });
+        let now = self.host.system.env().monotonic();
+        self.queue.decided(&key, now, now.saturating_sub(began));
         let plan = match planned {
             Ok(plan) => plan,
             Err(panicked) => {
@@ -191,7 +208,7 @@ impl<C: Controller> ControllerActor<C> {
                 self.n_panics += 1;
                 self.last_panic = Some(format!("{key}: {panicked}"));
                 self.host.system.note(key.to_string(), panicked.to_string());
-                self.ended(&key, Ended::Failed);
+                self.ended(&key, began, Ended::Failed);
                 return;
             }
         };
@@ -201,11 +218,11 @@ impl<C: Controller> ControllerActor<C> {
         self.say(&plan);
         if plan.effects.is_empty() {
             let how = self.when_again(&plan, Ended::Done);
-            self.ended(&key, how);
+            self.ended(&key, began, how);
             return;
         }
         self.last_plan = format!("{key}:\n{plan}");
-        self.send(key, plan, ctx);
+        self.send(key, began, plan, ctx);
     }
 
     fn facts_of(&mut self, key: &Key) -> Facts {
@@ -227,7 +244,7 @@ impl<C: Controller> ControllerActor<C> {
         }
     }
 
-    fn send(&self, key: Key, plan: Plan, ctx: &mut Context<Self>) {
+    fn send(&self, key: Key, began: Duration, plan: Plan, ctx: &mut Context<Self>) {
         let trace = self.host.system.new_trace();
         let sender = Sender {
             api: self.host.api.clone(),
@@ -247,13 +264,13 @@ impl<C: Controller> ControllerActor<C> {
         };
         ctx.spawn(work.into_actor(self).map(move |(plan, sent), actor, ctx| {
             if actor.era == era {
-                actor.sent(&key, &plan, sent);
+                actor.sent(&key, began, &plan, sent);
                 actor.turn(ctx);
             }
         }));
     }
 
-    fn sent(&mut self, key: &Key, plan: &Plan, sent: Sent) {
+    fn sent(&mut self, key: &Key, began: Duration, plan: &Plan, sent: Sent) {
         let mut how = Ended::Done;
         let mut read_something = false;
         for (at, outcome) in &sent.outcomes {
@@ -282,7 +299,7 @@ impl<C: Controller> ControllerActor<C> {
             _ if read_something => Ended::Again(now), // what was read is a fact now
             _ => self.when_again(plan, Ended::Done),
         };
-        self.ended(key, how);
+        self.ended(key, began, how);
         if !self.queue.knows(key) && self.host.view.snapshot().meta(key).is_none() {
             self.facts.remove(key); // it went by this plan, and no pass will ask for them
         }
@@ -300,8 +317,9 @@ impl<C: Controller> ControllerActor<C> {
         Ended::Again(env.monotonic() + at.since(env.wall()) + Duration::from_millis(1))
     }
 
-    fn ended(&mut self, key: &Key, how: Ended) {
+    fn ended(&mut self, key: &Key, began: Duration, how: Ended) {
         let now = self.host.system.env().monotonic();
+        self.tally.ended(now.saturating_sub(began), how == Ended::Failed);
         self.queue.ended(key, now, how);
     }
 }

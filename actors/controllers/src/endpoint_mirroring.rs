@@ -79,11 +79,8 @@ fn is_mirror(slice: &EndpointSlice) -> bool {
 }
 
 fn mirrors(pass: &Pass<'_>) -> Vec<Arc<EndpointSlice>> {
-    let all = pass.view.endpoint_slices().in_namespace(pass.key.namespace());
-    all.filter(|it| is_mirror(it) && it.service() == Some(pass.key.name()))
-        .filter(|it| !it.meta.is_terminating())
-        .cloned()
-        .collect()
+    let all = pass.view.endpoint_slices().using(pass.key.namespace(), pass.key.name());
+    all.filter(|it| is_mirror(it) && !it.meta.is_terminating()).cloned().collect()
 }
 
 /// Of a Service without a selector, and not meant for something else.

@@ -93,9 +93,8 @@ fn is_managed(slice: &EndpointSlice) -> bool {
 
 fn present_slices(service: &Service, view: &ClusterView) -> Vec<Arc<EndpointSlice>> {
     view.endpoint_slices()
-        .in_namespace(service.meta.namespace())
-        .filter(|it| is_managed(it) && it.service() == Some(service.meta.name()))
-        .filter(|it| !it.meta.is_terminating())
+        .using(service.meta.namespace(), service.meta.name())
+        .filter(|it| is_managed(it) && !it.meta.is_terminating())
         .cloned()
         .collect()
 }

@@ -45,6 +45,8 @@ pub mod persistent_volume_binder;
 pub mod plan;
 pub mod pod_gc;
 pub mod question;
+#[cfg(feature = "shell")]
+pub mod queue_figures;
 pub mod replicaset;
 pub mod replication_controller;
 pub mod resource_claim;

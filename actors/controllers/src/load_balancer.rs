@@ -188,9 +188,8 @@ fn serving_nodes<'a>(service: &Service, nodes: &[&'a Node], view: &ClusterView) 
     if !service.is_external_local {
         return nodes.to_vec();
     }
-    let slices = view.endpoint_slices().in_namespace(service.meta.namespace());
+    let slices = view.endpoint_slices().using(service.meta.namespace(), service.meta.name());
     let with_endpoints: BTreeSet<&str> = slices
-        .filter(|it| it.service() == Some(service.meta.name()))
         .flat_map(|it| &it.endpoints)
         .filter(|it| it["conditions"]["ready"] != false)
         .filter_map(|it| it["nodeName"].as_str())

@@ -43,6 +43,7 @@ use crate::node_ipam::{CidrRange, NodeIpam};
 use crate::node_lifecycle::{GRACE_PERIOD, NodeLifecycle};
 use crate::persistent_volume_binder::PersistentVolumeBinder;
 use crate::pod_gc::PodGarbageCollector;
+use crate::queue_figures::QueueFigures;
 use crate::replicaset::ReplicaSetController;
 use crate::replication_controller::ReplicationManager;
 use crate::resource_claim::ResourceClaims;
@@ -109,13 +110,13 @@ fn open_with(api: &Api) -> Open {
     })
 }
 
-/// Starts every controller. Each works while this host leads.
+/// Starts every controller. Each works while this host leads. Gives what monitors read of them.
 pub fn start_all(
     system: &ActorSystem,
     api: &Api,
     view: &SharedView,
     config: &ControllersConfig,
-) -> Result<(), StartError> {
+) -> Result<QueueFigures, StartError> {
     let mut host = Host::new(system, api, view, config.liveness.clone());
     host.before_pass = config.before_pass.clone();
     host.sign = config.sign.clone();
@@ -165,7 +166,7 @@ pub fn start_all(
         let ipam = NodeIpam { cluster, node_prefix: config.node_prefix };
         start(&host, "controller/node-ipam", ipam)?;
     }
-    Ok(())
+    Ok(host.figures)
 }
 
 impl Host {
@@ -183,6 +184,7 @@ impl Host {
             liveness,
             before_pass: None,
             sign: None,
+            figures: QueueFigures::default(),
         }
     }
 }
@@ -195,7 +197,9 @@ pub fn start<C: Controller>(
 ) -> Result<(), StartError> {
     let (controller, lives) = (Arc::new(controller), host.clone());
     let child = Child::new(name, Lane::Control);
-    host.system.start(child, move || ControllerActor::new(controller.clone(), lives.clone()))?;
+    let tally = host.figures.of(name.trim_start_matches("controller/"));
+    let make = move || ControllerActor::new(controller.clone(), lives.clone(), tally.clone());
+    host.system.start(child, make)?;
     Ok(())
 }
 

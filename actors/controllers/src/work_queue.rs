@@ -2,7 +2,8 @@
 //!
 //! Pure: it is told the time. A key that is woken while its plan is in flight runs again after it. Fair: a key that
 //! is woken again goes behind those that wait already. Back-off follows client-go's rate limiter: 5 ms doubling to
-//! 1000 s, forgotten after a success.
+//! 1000 s, forgotten after a success. A key whose pass is dear rests after it: a set of 10,000 Pods is not counted anew for
+//! each Pod that changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,11 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(5);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1000);
 /// Longest that a key waits after a failure when something changed during its pass: that may be the cure.
 const WOKEN_BACK_OFF_MAX: Duration = Duration::from_secs(10);
+/// A pass that takes less earns no rest.
+const DEAR_MIN: Duration = Duration::from_micros(500);
+/// A rest is so many times its pass: one key takes at most a tenth of the lane.
+const REST_PER_PASS: u32 = 9;
+const REST_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
@@ -42,6 +48,8 @@ pub enum Ended {
 pub struct WorkQueue {
     waiting: BTreeMap<Place, Key>,
     entries: BTreeMap<Key, Entry>,
+    /// Keys that do not run before this time.
+    resting: BTreeMap<Key, Duration>,
     n_running: usize,
     turn: u64,
 }
@@ -54,6 +62,7 @@ impl WorkQueue {
             entry.again_at = Some(entry.again_at.map_or(at, |it| it.min(at)));
             return;
         }
+        let at = self.resting.get(&key).map_or(at, |it| at.max(*it));
         match entry.place {
             Some(place) if place.at <= at => return,
             Some(place) => {
@@ -69,19 +78,32 @@ impl WorkQueue {
 
     /// The longest due keys, at most `max`; they run until `ended`.
     pub fn take_due(&mut self, now: Duration, max: usize) -> Vec<Key> {
+        self.take_with_waits(now, max).into_iter().map(|it| it.0).collect()
+    }
+
+    /// The same, each with how long it was due.
+    pub fn take_with_waits(&mut self, now: Duration, max: usize) -> Vec<(Key, Duration)> {
+        self.resting.retain(|_, until| *until > now);
         let mut taken = Vec::new();
         while taken.len() < max {
             let Some(first) = self.waiting.first_entry().filter(|it| it.key().at <= now) else {
                 break;
             };
-            let key = first.remove();
+            let (place, key) = first.remove_entry();
             let entry = self.entries.get_mut(&key).expect("what waits has an entry");
             entry.place = None;
             entry.is_running = true;
             self.n_running += 1;
-            taken.push(key);
+            taken.push((key, now - place.at));
         }
         taken
+    }
+
+    /// The decision of a running key took so long, until `now`.
+    pub fn decided(&mut self, key: &Key, now: Duration, took: Duration) {
+        if took >= DEAR_MIN {
+            self.resting.insert(key.clone(), now + (took * REST_PER_PASS).min(REST_MAX));
+        }
     }
 
     /// A pass of the key is over, with all its effects.
@@ -128,6 +150,11 @@ impl WorkQueue {
         self.waiting.len()
     }
 
+    /// Those of them whose time has come; it goes through them.
+    pub fn n_due(&self, now: Duration) -> usize {
+        self.waiting.keys().take_while(|it| it.at <= now).count()
+    }
+
     /// Keys whose plan is in flight.
     pub fn n_running(&self) -> usize {
         self.n_running
@@ -165,7 +192,8 @@ mod tests {
         queue.wake(key_of("pod/a"), ms(10));
         queue.wake(key_of("pod/a"), ms(20));
         assert_eq!(queue.next_deadline(), Some(ms(10)));
-        assert_eq!(queue.take_due(ms(30), 9), [key_of("pod/a")]);
+        assert_eq!((queue.n_due(ms(9)), queue.n_due(ms(10))), (0, 1));
+        assert_eq!(queue.take_with_waits(ms(30), 9), [(key_of("pod/a"), ms(20))]);
         assert_eq!((queue.n_waiting(), queue.knows(&key_of("pod/a"))), (0, true));
         queue.ended(&key_of("pod/a"), ms(30), Ended::Done);
         assert!(!queue.knows(&key_of("pod/a")));
@@ -180,6 +208,24 @@ mod tests {
         assert!(queue.take_due(ms(5), 9).is_empty());
         queue.ended(&key_of("pod/a"), ms(5), Ended::Done);
         assert_eq!(queue.take_due(ms(5), 9), [key_of("pod/a")]);
+    }
+
+    #[test]
+    fn a_key_rests_after_a_dear_pass_and_others_do_not() {
+        let (large, small) = (key_of("pod/large"), key_of("pod/small"));
+        for (took, until) in [(ms(0), 1000), (ms(10), 1090), (ms(900), 2000)] {
+            let mut queue = WorkQueue::default();
+            queue.wake(large.clone(), ms(0));
+            queue.take_due(ms(0), 9);
+            queue.decided(&large, ms(1000), took);
+            queue.ended(&large, ms(1000), Ended::Done);
+            queue.wake(small.clone(), ms(1000));
+            queue.wake(large.clone(), ms(1000));
+            assert_eq!(queue.take_due(ms(1000), 1), std::slice::from_ref(&small));
+            assert_eq!(queue.next_deadline(), Some(ms(until)));
+            assert_eq!(queue.take_due(ms(until), 9), std::slice::from_ref(&large));
+            assert!(queue.resting.is_empty());
+        }
     }
 
     #[test]

@@ -3,14 +3,23 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kactor_view::ClusterView;
+use kactor_view::histogram::{Histogram, head};
 
 const PENDING: &str = "scheduler_pending_pods";
 const ATTEMPTS: &str = "scheduler_schedule_attempts_total";
 const PREEMPTIONS: &str = "scheduler_preemption_attempts_total";
 const VICTIMS: &str = "scheduler_preemption_victims";
-const VICTIMS_BOUNDS: [usize; 7] = [1, 2, 4, 8, 16, 32, 64];
+const VICTIMS_BOUNDS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0];
+const DURATIONS: &str = "scheduler_scheduling_attempt_duration_seconds";
+const DURATIONS_BOUNDS: &[f64] = &[
+    0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096,
+    8.192, 16.384,
+];
+/// In the order of `Tried`.
+const RESULTS: [&str; 3] = ["scheduled", "unschedulable", "error"];
 
 /// How a try to place a Pod ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,23 +33,36 @@ pub enum Tried {
 #[derive(Debug, Clone, Default)]
 pub struct Figures(Arc<Mutex<Counts>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Counts {
     /// Active, backing off, refused.
     pending: [usize; 3],
     /// By profile, in the order of `Tried`.
     attempts: BTreeMap<String, [u64; 3]>,
     n_preemptions: u64,
-    /// Preemptions with no more victims than each bound, and all that had any.
-    n_within: [u64; VICTIMS_BOUNDS.len()],
-    n_with_victims: u64,
-    n_victims: usize,
+    /// Of preemptions that had any.
+    victims: Histogram,
+    /// By profile and result, once there was such a try.
+    durations: BTreeMap<String, [Option<Histogram>; 3]>,
+}
+
+impl Default for Counts {
+    fn default() -> Self {
+        Self {
+            pending: [0; 3],
+            attempts: BTreeMap::new(),
+            n_preemptions: 0,
+            victims: Histogram::new(VICTIMS_BOUNDS),
+            durations: BTreeMap::new(),
+        }
+    }
 }
 
 impl Figures {
     pub fn of<'a>(profiles: impl Iterator<Item = &'a str>) -> Self {
-        let attempts = profiles.map(|it| (it.to_owned(), [0; 3])).collect();
-        Self(Arc::new(Mutex::new(Counts { attempts, ..Counts::default() })))
+        let attempts: BTreeMap<_, _> = profiles.map(|it| (it.to_owned(), [0; 3])).collect();
+        let durations = attempts.keys().map(|it| (it.clone(), [None, None, None])).collect();
+        Self(Arc::new(Mutex::new(Counts { attempts, durations, ..Counts::default() })))
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
@@ -58,17 +80,21 @@ impl Figures {
         }
     }
 
+    /// From the look at the nodes to the end of the binding, or to the refusal.
+    pub fn took(&self, profile: &str, result: Tried, time: Duration) {
+        if let Some(all) = self.counts().durations.get_mut(profile) {
+            let times =
+                all[result as usize].get_or_insert_with(|| Histogram::new(DURATIONS_BOUNDS));
+            times.observe(time.as_secs_f64());
+        }
+    }
+
     /// Room was looked for, and so many have to go for it.
     pub fn preempted(&self, n_victims: usize) {
         let mut counts = self.counts();
         counts.n_preemptions += 1;
-        if n_victims == 0 {
-            return;
-        }
-        counts.n_with_victims += 1;
-        counts.n_victims += n_victims;
-        for (n, bound) in counts.n_within.iter_mut().zip(VICTIMS_BOUNDS) {
-            *n += u64::from(n_victims <= bound);
+        if n_victims > 0 {
+            counts.victims.observe(n_victims as f64);
         }
     }
 
@@ -86,25 +112,27 @@ impl Figures {
         }
         head(&mut out, ATTEMPTS, "counter", "Tries to place a pod, by how they ended.");
         for (profile, attempts) in &counts.attempts {
-            for (result, n) in ["scheduled", "unschedulable", "error"].iter().zip(attempts) {
+            for (result, n) in RESULTS.iter().zip(attempts) {
                 let _ = writeln!(out, "{ATTEMPTS}{{profile={profile:?},result={result:?}}} {n}");
             }
         }
         head(&mut out, PREEMPTIONS, "counter", "Tries to make room for a pod that fits nowhere.");
         let _ = writeln!(out, "{PREEMPTIONS} {}", counts.n_preemptions);
         head(&mut out, VICTIMS, "histogram", "Pods that had to go for one other.");
-        for (bound, n) in VICTIMS_BOUNDS.iter().zip(counts.n_within) {
-            let _ = writeln!(out, "{VICTIMS}_bucket{{le=\"{bound}\"}} {n}");
+        counts.victims.render(&mut out, VICTIMS, "");
+        let mut rows = String::new();
+        for (profile, all) in &counts.durations {
+            for (result, times) in RESULTS.iter().zip(all) {
+                let labels = format!("profile={profile:?},result={result:?}");
+                times.iter().for_each(|it| it.render(&mut rows, DURATIONS, &labels));
+            }
         }
-        let (n_all, n_victims) = (counts.n_with_victims, counts.n_victims);
-        let _ = writeln!(out, "{VICTIMS}_bucket{{le=\"+Inf\"}} {n_all}");
-        let _ = writeln!(out, "{VICTIMS}_sum {n_victims}\n{VICTIMS}_count {n_all}");
-        out
+        if !rows.is_empty() {
+            // Strict scrapers take no family without rows.
+            head(&mut out, DURATIONS, "histogram", "How long a try took, with its binding.");
+        }
+        out + &rows
     }
-}
-
-fn head(out: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
 #[cfg(test)]
@@ -113,6 +141,19 @@ mod tests {
     use kactor_view::fixture;
 
     use super::*;
+
+    #[test]
+    fn durations_have_rows_for_the_results_that_there_were() {
+        let (figures, view) = (Figures::of(["a"].into_iter()), ClusterView::default());
+        assert!(!figures.render(&view).contains(DURATIONS));
+        figures.took("a", Tried::Scheduled, Duration::from_millis(3));
+        let text = figures.render(&view);
+        for (bound, n) in [("0.002", 0), ("0.004", 1)] {
+            let row = format!(r#"_bucket{{profile="a",result="scheduled",le="{bound}"}} {n}"#);
+            assert!(text.contains(&row), "{text}");
+        }
+        assert!(!text.contains(r#"result="error",le"#));
+    }
 
     #[test]
     fn monitors_read_queues_tries_and_victims() {

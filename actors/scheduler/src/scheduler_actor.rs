@@ -3,6 +3,7 @@
 //! It works while this host leads; a new reign begins from the whole view. Outcomes of a former reign are ignored.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_protocol::store::Key;
@@ -138,11 +139,11 @@ impl SchedulerActor {
         drop(view);
         self.host.figures.queued(self.scheduler.queued());
         step.changes.into_iter().for_each(|it| self.change(it, ctx));
-        step.binds.into_iter().for_each(|it| self.bind(it, ctx));
+        step.binds.into_iter().for_each(|it| self.bind(it, now, ctx));
         step.inquiries.into_iter().for_each(|it| self.ask(it, ctx));
         step.room_inquiries.into_iter().for_each(|it| self.ask_rooms(it, ctx));
         step.compared.iter().for_each(|it| self.note_scores(it));
-        step.told.into_iter().for_each(|it| self.tell(it, ctx));
+        step.told.into_iter().for_each(|it| self.tell(it, now, ctx));
         step.preemptions.into_iter().for_each(|it| self.preempt(it, ctx));
         if let Some(alarm) = self.alarm.take() {
             ctx.cancel_future(alarm);
@@ -161,7 +162,8 @@ impl SchedulerActor {
         Sender { api: self.host.api.clone(), reign: self.reign, trace }
     }
 
-    fn bind(&self, request: BindRequest, ctx: &mut Context<Self>) {
+    /// `began`: when the step began that chose the node.
+    fn bind(&self, request: BindRequest, began: Duration, ctx: &mut Context<Self>) {
         let (sender, era) = (self.sender(), self.era);
         let work = async move {
             let outcome = sender.bind(&request).await;
@@ -169,7 +171,7 @@ impl SchedulerActor {
         };
         ctx.spawn(work.into_actor(self).map(move |(request, (outcome, why)), actor, ctx| {
             if actor.era == era {
-                actor.bind_ended(&request, outcome, why, ctx);
+                actor.bind_ended(&request, began, outcome, why, ctx);
             }
         }));
     }
@@ -256,6 +258,7 @@ impl SchedulerActor {
     fn bind_ended(
         &mut self,
         request: &BindRequest,
+        began: Duration,
         outcome: BindOutcome,
         why: String,
         ctx: &mut Context<Self>,
@@ -263,28 +266,28 @@ impl SchedulerActor {
         match outcome {
             BindOutcome::Bound => self.n_bound += 1,
             BindOutcome::Conflict { .. } => self.n_conflicts += 1,
-            BindOutcome::Failed => self.count(&request.pod, Tried::Error),
+            BindOutcome::Failed => self.count(&request.pod, Tried::Error, began),
         }
         if !why.is_empty() {
             let text = format!("binding to {} was refused: {why}", request.node);
             self.host.system.note(request.pod.to_string(), text);
         }
         if let Some(told) = self.scheduler.bind_ended(request, outcome) {
-            self.tell(told, ctx);
+            self.tell(told, began, ctx);
         }
         self.step(ctx);
     }
 
-    fn tell(&self, told: Told, ctx: &mut Context<Self>) {
+    fn tell(&self, told: Told, began: Duration, ctx: &mut Context<Self>) {
         match told {
             Told::Bound { pod, node, .. } => {
-                self.count(&pod, Tried::Scheduled);
+                self.count(&pod, Tried::Scheduled, began);
                 let message =
                     format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
                 self.say(&Note::new(&pod, Severity::Normal, "Scheduled", message));
             }
             Told::Unschedulable { pod, uid, refusals, nominated } => {
-                self.count(&pod, Tried::Unschedulable);
+                self.count(&pod, Tried::Unschedulable, began);
                 if refusals.preemption.is_some() {
                     self.host.figures.preempted(0);
                 }
@@ -311,8 +314,10 @@ impl SchedulerActor {
         }
     }
 
-    fn count(&self, pod: &Key, result: Tried) {
-        self.host.figures.tried(&self.reporter_of(pod), result);
+    fn count(&self, pod: &Key, result: Tried, began: Duration) {
+        let (profile, now) = (self.reporter_of(pod), self.host.system.env().monotonic());
+        self.host.figures.tried(&profile, result);
+        self.host.figures.took(&profile, result, now.saturating_sub(began));
     }
 
     fn say(&self, note: &Note) {

@@ -20,6 +20,7 @@ pub mod events;
 pub mod feed;
 pub mod fixture;
 pub mod flow_schemas;
+pub mod histogram;
 pub mod jobs;
 pub mod json;
 pub mod kinds;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::json;
 use crate::meta::{Labels, Meta};
 use crate::selector::Selector;
-use crate::table::Projected;
+use crate::table::{Projected, Table};
 
 /// A port by number, or by the name that a container gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,21 +130,66 @@ impl Endpoints {
     }
 }
 
-macro_rules! projected {
-    ($($kind:ty),*) => {$(
-        impl Projected for $kind {
-            fn meta(&self) -> &Arc<Meta> {
-                &self.meta
-            }
-        }
-    )*};
+impl Projected for Service {
+    fn meta(&self) -> &Arc<Meta> {
+        &self.meta
+    }
+
+    /// Each Pod that it selects has all these values, so one of them is enough to find it by.
+    fn uses(&self) -> Vec<&str> {
+        let values = self.selector.iter().flat_map(|it| it.equalities().values());
+        values.take(1).map(String::as_str).collect()
+    }
 }
 
-projected!(Service, EndpointSlice, Endpoints);
+impl Table<Service> {
+    /// Those that select an object with this metadata, by name.
+    pub fn selecting<'a>(&'a self, pod: &'a Meta) -> Vec<&'a Arc<Service>> {
+        let candidates = pod.labels.values().flat_map(|it| self.using(pod.namespace(), it));
+        let mut found: Vec<_> = candidates
+            .filter(|it| it.selector.as_ref().is_some_and(|it| it.matches(&pod.labels)))
+            .collect();
+        found.sort_by_key(|it| it.meta.name());
+        found.dedup_by_key(|it| it.meta.name());
+        found
+    }
+}
+
+/// `using` finds the slices of a Service by its name.
+impl Projected for EndpointSlice {
+    fn meta(&self) -> &Arc<Meta> {
+        &self.meta
+    }
+
+    fn uses(&self) -> Vec<&str> {
+        self.service().into_iter().collect()
+    }
+}
+
+impl Projected for Endpoints {
+    fn meta(&self) -> &Arc<Meta> {
+        &self.meta
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use crate::fixture::{self, key_of};
+
+    #[test]
+    fn a_pod_is_selected_once_by_each_service_whose_labels_it_has() {
+        let world = fixture::parse(
+            r#"svc/web .spec.selector={"app":"web"}
+            svc/both .spec.selector={"app":"web","tier":"web"}
+            svc/other-label .spec.selector={"name":"web"}
+            svc/more .spec.selector={"app":"web","zone":"a"}
+            svc/none .spec.selector={}
+            pod/p .metadata.labels={"app":"web","tier":"web"}"#,
+        );
+        let view = world.view();
+        let found = view.services().selecting(view.meta(&key_of("pod/p")).unwrap());
+        assert_eq!(found.iter().map(|it| it.meta.name()).collect::<Vec<_>>(), ["both", "web"]);
+    }
 
     #[test]
     fn an_empty_label_names_no_service() {

@@ -25,7 +25,7 @@ pub trait Projected {
         None
     }
 
-    /// Names or uids of others in its namespace that it uses, whatever their kinds: `using` finds it by them.
+    /// Names, uids or label values of others in its namespace that it uses, whatever their kinds: `using` finds it by them.
     fn uses(&self) -> Vec<&str> {
         Vec::new()
     }
@@ -104,7 +104,7 @@ impl<T: Projected> Table<T> {
         all_of(self.by_node.get(node))
     }
 
-    /// Those of one namespace that name this, by name or uid. Objects of several kinds may be called so.
+    /// Those of one namespace that name this, by name, uid or label value. Objects of several kinds may be called so.
     pub fn using(&self, namespace: &str, used: &str) -> impl Iterator<Item = &Arc<T>> {
         let at: UsedAt = (namespace.into(), used.into());
         all_of(self.by_used.get(&at))

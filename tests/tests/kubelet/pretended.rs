@@ -172,6 +172,7 @@ fn the_apis_own_metrics_are_read_by_strict_scrapers_and_show_the_actors() {
         assert!(page.one("kactor_actor_handled_total", &agent).value > 0.0);
         assert_eq!(page.one("kactor_actor_restarts_total", &agent).value, 0.0);
         assert!(page.one("kactor_actor_mailbox_letters_max", &agent).value > 0.0);
+        assert_eq!(page.one("workqueue_depth", &[("name", "cronjob")]).value, 0.0);
         let verbose = kubectl.ok(&["get", "--raw", "/readyz?verbose"]);
         assert!(verbose.contains("[+]store ok"), "{verbose}");
         assert!(verbose.contains("readyz check passed"), "{verbose}");

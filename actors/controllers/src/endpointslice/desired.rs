@@ -18,11 +18,7 @@ pub(super) struct GroupKey {
 
 /// The Services that select the Pod.
 pub(crate) fn services_of(pod: &Pod, view: &ClusterView) -> Vec<Key> {
-    view.services()
-        .in_namespace(pod.meta.namespace())
-        .filter(|it| it.selector.as_ref().is_some_and(|it| it.matches(&pod.meta.labels)))
-        .map(|it| it.meta.key.clone())
-        .collect()
+    view.services().selecting(&pod.meta).into_iter().map(|it| it.meta.key.clone()).collect()
 }
 
 /// Endpoints by their Pod's uid. Every address family has at least one group, so that an empty slice says "nobody".
