@@ -1,35 +1,13 @@
-//! Lengths of time as Go writes them, in queries, flags and configuration files.
+//! Lengths of time in queries, flags and configuration files.
 
 use std::time::Duration;
 
 /// `30s`, `1m0s`, `1.5s`, and a plain number of seconds.
 pub fn go_duration(text: &str) -> Option<Duration> {
-    if let Ok(seconds) = text.parse::<u32>() {
-        return Some(Duration::from_secs(u64::from(seconds)));
+    match text.parse::<u32>() {
+        Ok(seconds) => Some(Duration::from_secs(u64::from(seconds))),
+        Err(_) => kactor_quantity::duration::read(text),
     }
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    if rest.is_empty() || rest.len() > 32 {
-        return None;
-    }
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(|it| it.is_ascii_digit() || *it == b'.').count();
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let seconds = match &rest[..letters] {
-            "h" => number * 3600.0,
-            "m" => number * 60.0,
-            "s" => number,
-            "ms" => number / 1e3,
-            "us" => number / 1e6,
-            "ns" => number / 1e9,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
-        rest = &rest[letters..];
-    }
-    Some(total)
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use crate::agent_actor::AgentActor;
 use crate::agent_actor::going_down::{GoDown, Leaving};
 use crate::machine::Doom;
 use crate::pod_actor::wind_up::{EndWithin, Stand};
-use crate::thresholds::span;
 
 /// `status.reason` of a pod that a shutdown ended, and of one that it kept out.
 pub const TERMINATED: &str = "Terminated";
@@ -39,8 +38,7 @@ pub struct Periods {
 impl Periods {
     /// Of the two flags; `None` if a shutdown is to end no pods. A refusal names the flag.
     pub fn parse(all: &str, critical: &str) -> Result<Option<Self>, String> {
-        let read = |flag: &str, text: &str| match span(text) {
-            _ if text == "0" => Ok(Duration::ZERO),
+        let read = |flag: &str, text: &str| match kactor_quantity::duration::read(text) {
             Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => {
                 Ok(it)
             }

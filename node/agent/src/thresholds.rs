@@ -90,7 +90,8 @@ pub fn hard(text: &str) -> Result<Vec<Threshold>, String> {
 pub fn soft(text: &str, graces: &str) -> Result<Vec<Threshold>, String> {
     let mut spans = BTreeMap::new();
     for (signal, _, time) in entries(graces, '=')? {
-        let span = span(time).ok_or_else(|| format!("{time:?} is no time such as 90s or 1m30s"))?;
+        let span = kactor_quantity::duration::read(time)
+            .ok_or_else(|| format!("{time:?} is no time such as 90s or 1m30s"))?;
         spans.insert(signal, span);
     }
     let mut out = hard(text)?;
@@ -154,32 +155,6 @@ fn entries(text: &str, sign: char) -> Result<Vec<Entry<'_>>, String> {
         out.push((signal, resource, value));
     }
     Ok(out)
-}
-
-/// As Go writes it.
-pub(crate) fn span(text: &str) -> Option<Duration> {
-    if text.is_empty() {
-        return None;
-    }
-    let mut sum = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let unit_at = rest.find(|it: char| !it.is_ascii_digit())?;
-        let (number, tail) = rest.split_at(unit_at);
-        let end = tail.find(|it: char| it.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(end);
-        let unit_ms = match unit {
-            "h" => 3_600_000,
-            "m" => 60_000,
-            "s" => 1000,
-            "ms" => 1,
-            _ => return None,
-        };
-        let part_ms = number.parse::<u64>().ok()?.checked_mul(unit_ms)?;
-        sum = sum.checked_add(Duration::from_millis(part_ms))?;
-        rest = tail;
-    }
-    Some(sum)
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+pub(crate) use kactor_quantity::duration::nanos as parse_duration;
+
 use jiff::Timestamp;
 use jiff::tz::TimeZoneDatabase;
 
@@ -181,49 +183,6 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
     (year, month, day)
-}
-
-/// Longer units first, where one begins as another does.
-const UNITS: &[(&str, i128)] = &[
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
-    ("ms", 1_000_000),
-    ("s", SECOND),
-    ("m", 60 * SECOND),
-    ("h", 3600 * SECOND),
-];
-
-/// `1h30m`, `-1.5s`, `0`: nanoseconds, if they fit.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() || text.len() > 128 {
-        return None;
-    }
-    let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let len = rest.bytes().take_while(|it| it.is_ascii_digit() || *it == b'.').count();
-        let (number, behind) = rest.split_at(len);
-        let (unit, nanos) = UNITS.iter().find(|(unit, _)| behind.starts_with(unit))?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || whole.len() > 19 {
-            return None;
-        }
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        // 18 digits are finer than a nanosecond of an hour.
-        let kept = &fraction[..fraction.len().min(18)];
-        let part: i128 = if kept.is_empty() { 0 } else { kept.parse().ok()? };
-        total += whole * nanos + part * nanos / 10_i128.pow(kept.len() as u32);
-        rest = &behind[unit.len()..];
-    }
-    i64::try_from(sign * total).ok()
 }
 
 /// Seconds, as cel-go prints durations: `5400s`, `0.5s`.

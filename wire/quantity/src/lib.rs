@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
+pub mod duration;
 pub mod fuzz;
 
 const NANOS: i128 = 1_000_000_000;

@@ -138,7 +138,8 @@ pub(super) fn resource(
         let sample = Sample {
             value: amounts.into_iter().fold(0, i64::saturating_add),
             at: json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH),
-            window: go_duration(json::text(item, "/window")),
+            window: kactor_quantity::duration::read(json::text(item, "/window"))
+                .unwrap_or_default(),
         };
         samples.insert(json::text(item, "/metadata/name").to_owned(), sample);
     }
@@ -222,38 +223,5 @@ pub(super) fn milli(value: &Value) -> Option<i64> {
         Value::String(text) => quantity::parse(text, 1000),
         Value::Number(number) => quantity::parse(&number.to_string(), 1000),
         _ => None,
-    }
-}
-
-/// `15.02s`, `1m5s`. What cannot be read is no time.
-fn go_duration(text: &str) -> Duration {
-    let (mut whole, mut rest) = (Duration::ZERO, text);
-    while let Some(end) = rest.find(|it: char| it.is_ascii_alphabetic()) {
-        let (number, behind) = rest.split_at(end);
-        let next = behind.find(|it: char| !it.is_ascii_alphabetic()).unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(next);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            _ => 0.0,
-        };
-        let part = number.parse::<f64>().unwrap_or(0.0) * seconds;
-        whole = whole.saturating_add(Duration::try_from_secs_f64(part).unwrap_or_default());
-        rest = behind;
-    }
-    whole
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn windows_are_read() {
-        for (text, ms) in [("15.02s", 15_020), ("1m5s", 65_000), ("500ms", 500), ("soon", 0)] {
-            assert_eq!(go_duration(text).as_millis(), ms, "{text}");
-        }
     }
 }

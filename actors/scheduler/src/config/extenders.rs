@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_quantity::duration;
 use serde::Deserialize;
 
 use super::{ReadFile, SECONDS_MAX};
@@ -13,6 +14,7 @@ use crate::arguments::Fault;
 use crate::extender::Extender;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX: Duration = Duration::from_secs(SECONDS_MAX.unsigned_abs());
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -100,7 +102,7 @@ fn made(said: ExtenderSaid, file: ReadFile<'_>) -> Result<Extender, Fault> {
     }
     let timeout = match said.http_timeout.as_str() {
         "" | "0" => TIMEOUT,
-        text => duration(text).ok_or_else(|| {
+        text => duration::read(text).map(|it| it.min(TIMEOUT_MAX)).ok_or_else(|| {
             Fault::new("httpTimeout", format!("{text:?} is no duration such as 5s or 100ms"))
         })?,
     };
@@ -140,42 +142,5 @@ fn authority(said: &TlsSaid, file: ReadFile<'_>) -> Result<Vec<u8>, Fault> {
     match said.ca_file.as_str() {
         "" => Ok(Vec::new()),
         name => file(name).map(String::into_bytes).map_err(|it| Fault::new("caFile", it)),
-    }
-}
-
-/// As Go writes them: `1m30s`, `1.5s`, `100ms`.
-fn duration(text: &str) -> Option<Duration> {
-    const UNITS: &[(&str, f64)] =
-        &[("h", 3600.0), ("m", 60.0), ("s", 1.0), ("ms", 1e-3), ("us", 1e-6), ("ns", 1e-9)];
-    let (mut seconds, mut rest) = (0.0, text);
-    while !rest.is_empty() {
-        let unit = rest.find(|it: char| it.is_ascii_alphabetic())?;
-        let number: f64 = rest[..unit].parse().ok()?;
-        rest = &rest[unit..];
-        let end = rest.find(|it: char| !it.is_ascii_alphabetic()).unwrap_or(rest.len());
-        seconds += number * UNITS.iter().find(|it| it.0 == &rest[..end])?.1;
-        rest = &rest[end..];
-    }
-    Duration::try_from_secs_f64(seconds.min(SECONDS_MAX as f64)).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_read_as_go_writes_them() {
-        for (text, expected) in [
-            ("5s", Some(5000)),
-            ("100ms", Some(100)),
-            ("1m30s", Some(90_000)),
-            ("1.5s", Some(1500)),
-            ("0", None),
-            ("5", None),
-            ("5d", None),
-            ("-5s", None),
-        ] {
-            assert_eq!(duration(text), expected.map(Duration::from_millis), "{text}");
-        }
     }
 }
