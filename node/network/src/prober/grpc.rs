@@ -134,7 +134,53 @@ fn status(frame: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use hyper::body::Incoming;
+    use kactor_runtime::env::Machine;
+
     use super::*;
+
+    /// `db` serves, `cache` does not, and others are not known.
+    async fn health(
+        request: http::Request<Incoming>,
+    ) -> Result<http::Response<Full<Bytes>>, http::Error> {
+        assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
+        let asked = request.into_body().collect().await.unwrap().to_bytes();
+        let (code, body): (&str, &[u8]) = match &asked[7..] {
+            b"db" => ("0", &[0, 0, 0, 0, 2, 8, 1]),
+            b"cache" => ("0", &[0, 0, 0, 0, 2, 8, 2]),
+            _ => ("5", &[]),
+        };
+        http::Response::builder().header("grpc-status", code).body(Full::from(body))
+    }
+
+    #[test]
+    fn a_server_is_asked_for_the_service_that_the_probe_names() {
+        let machine = Machine::start();
+        let env = machine.env().clone();
+        let asked = machine.block_on(async move {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let (port, mut said) = (listener.local_addr().unwrap().port(), Vec::new());
+            let server = hyper::server::conn::http2::Builder::new(OnLane(env.clone()));
+            for service in ["db", "cache", "other"] {
+                let serve = async {
+                    let stream = TokioIo::new(listener.accept().await.unwrap().0);
+                    let _ =
+                        server.serve_connection(stream, hyper::service::service_fn(health)).await;
+                    std::future::pending().await
+                };
+                said.push(tokio::select! {
+                    biased;
+                    it = check(&env, "127.0.0.1", port, service) => it,
+                    it = serve => it,
+                });
+            }
+            said
+        });
+        let said = asked.unwrap();
+        assert_eq!(said[0], Ok(()));
+        assert_eq!(said[1], Err("service unhealthy (responded with \"NOT_SERVING\")".to_owned()));
+        assert!(said[2].as_ref().unwrap_err().contains("code = 5"), "{said:?}");
+    }
 
     #[test]
     fn messages_are_those_of_the_health_protocol() {

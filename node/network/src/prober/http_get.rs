@@ -157,13 +157,16 @@ async fn beside<T>(answer: impl Future<Output = T>, connection: impl Future) -> 
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
+    use std::sync::Arc;
 
     use kactor_runtime::env::Machine;
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use serde_json::json;
 
     use super::*;
 
-    type Asked = std::sync::Arc<std::sync::Mutex<Vec<String>>>;
+    type Asked = Arc<std::sync::Mutex<Vec<String>>>;
 
     /// Answers each connection as `answers` says of its path, and notes what it was asked.
     fn serve(answers: &'static [(&'static str, &'static str)]) -> (u16, Asked) {
@@ -224,6 +227,39 @@ mod tests {
         assert_eq!(status("/nowhere"), Ok(304));
         let why = status("/round").unwrap_err();
         assert!(why.ends_with("stopped after 10 redirects"), "{why}");
+    }
+
+    #[test]
+    fn a_certificate_for_another_name_and_of_the_first_version_is_good_enough() {
+        const THIRD_VERSION: [u8; 5] = [0xA0, 3, 2, 1, 2];
+        let made = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
+        let mut certificate = made.cert.der().to_vec();
+        let at = certificate.windows(5).position(|it| it == THIRD_VERSION).unwrap();
+        certificate[at + 4] = 0;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let key = provider.key_provider.load_private_key(key).unwrap();
+        let shown = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(shown));
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let serve = move || {
+            let connection = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+            let mut stream = rustls::StreamOwned::new(connection, listener.accept().unwrap().0);
+            assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+            write!(stream, "HTTP/1.1 200\r\ncontent-length: 2\r\n\r\nok").unwrap();
+            let _ = stream.read(&mut [0; 1024]); // Until it hangs up.
+        };
+        std::thread::Builder::new().spawn(serve).unwrap();
+        let get = json!({"port": port, "path": "/", "scheme": "HTTPS"});
+        let get: HttpGetAction = serde_json::from_value(get).unwrap();
+        let machine = Machine::start();
+        let answer = machine.block_on(async move { ask("127.0.0.1", port, &get, "probe").await });
+        assert_eq!(answer.unwrap(), Ok(Answer { status: StatusCode::OK, body: "ok".to_owned() }));
     }
 
     #[test]
