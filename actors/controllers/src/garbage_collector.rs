@@ -130,7 +130,18 @@ fn judge_owners(plan: &mut Plan, object: &Meta, pass: &Pass<'_>) {
     for reference in &object.owners {
         match judge(reference, object, pass) {
             Owner::Solid => solid = true,
-            Owner::Dangling => gone.push(reference),
+            Owner::Dangling => {
+                gone.push(reference);
+                // It is there, so whoever wrote the reference will wonder why its dependent goes.
+                if pass.view.by_uid(&reference.uid).is_some() {
+                    let OwnerRef { api_version, kind, name, uid, .. } = reference;
+                    let namespace = object.namespace();
+                    let message = format!(
+                        "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}"
+                    );
+                    plan.note(&object.key, Severity::Warning, "OwnerRefInvalidNamespace", message);
+                }
+            }
             Owner::Waiting => waiting.push(reference),
             Owner::Unread(key) => {
                 is_decided = false;

@@ -45,6 +45,15 @@ fn an_absent_owner_is_read_live_before_anything_is_deleted() {
 }
 
 #[test]
+fn who_loses_an_object_to_an_owner_in_another_namespace_is_told_why() {
+    let cluster = "rs/other/web\npod/a owner=rs/web <- subject";
+    let plan = plan_with(cluster, "rs/web", Err(refusal(404, "NotFound")));
+    assert!(plan.to_string().contains("delete pod/a Background"), "{plan}");
+    assert_eq!(plan.notes[0].reason, "OwnerRefInvalidNamespace");
+    assert!(plan.notes[0].message.ends_with(r#"does not exist in namespace "default""#), "{plan}");
+}
+
+#[test]
 fn one_living_owner_holds_and_dead_references_are_removed() {
     let plan = plan_with(
         "rs/alive\npod/a owner=rs/alive ref=rs/gone <- subject",
