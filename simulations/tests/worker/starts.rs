@@ -129,3 +129,27 @@ fn a_stop_that_is_cut_short_kills_at_the_new_time() {
     assert_eq!(cut(hook, SECOND), 8 * SECOND);
     assert_eq!(cut(hook, Duration::ZERO), 5 * SECOND);
 }
+
+#[test]
+fn a_hook_after_the_start_takes_as_long_as_it_likes() {
+    kit::run(39, |cluster| async move {
+        let _controls = [cluster.control("c1", None), cluster.control("c2", Some("c1"))];
+        let _worker = cluster.ready_worker("w1").await;
+        let hook = json!({ "postStart": { "sleep": { "seconds": 200 } } });
+        let pod = json!({
+            "metadata": { "name": "slow" },
+            "spec": {
+                "nodeName": "w1", "automountServiceAccountToken": false,
+                "terminationGracePeriodSeconds": 200,
+                "containers": [{ "name": "a", "image": "busybox", "lifecycle": hook }],
+            },
+        });
+        cluster.create("pods", "", pod).await;
+        let status =
+            || cluster.get("pods", "slow").unwrap()["status"]["containerStatuses"][0].clone();
+        cluster.world.sleep(190 * SECOND).await;
+        assert_ne!(status()["ready"], true, "{}", status());
+        cluster.until("it is ready", || status()["ready"] == true).await;
+        assert_eq!(status()["restartCount"], 0);
+    });
+}

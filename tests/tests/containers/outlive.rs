@@ -174,6 +174,26 @@ fn an_interrupt_and_down_leave_the_pods_for_the_next_start() {
 }
 
 /// A pod's own address, out of `lives`.
+/// What a purge that keeps the data leaves is what a reboot does.
+#[test]
+fn what_a_container_said_before_a_reboot_is_its_previous_log() {
+    let Some(mut cluster) = cluster() else { return };
+    let Some(kubectl) = newest(&cluster) else { return };
+    assert!(cluster.said().contains("pods cannot reach the API"), "it listens on loopback");
+    // Which has no effect on a host without SELinux.
+    let labelled = "securityContext: {seLinuxOptions: {level: 's0:c1,c2'}}";
+    kubectl.give(&pod("says", "cat /proc/sys/kernel/random/uuid; exec sleep 1d", labelled, ""));
+    ready(&kubectl, "says");
+    let first = kubectl.until(&["logs", "says"], |it| it.ends_with('\n'));
+    cluster.kill();
+    let purged = cluster.kactor(&["down", "--purge", "--keep-data"]);
+    assert!(purged.is_ok(), "{}", purged.both());
+    cluster.restart();
+    reaches(&kubectl, "says", ".status.containerStatuses[0].restartCount", |it| it == "1");
+    kubectl.until(&["logs", "says"], |it| it.ends_with('\n') && it != first);
+    assert_eq!(kubectl.ok(&["logs", "--previous", "says"]), first);
+}
+
 fn pod_address(lives: &str) -> &str {
     let web = lives.lines().find(|it| it.starts_with("web-")).unwrap();
     web.split(' ').nth(3).unwrap()

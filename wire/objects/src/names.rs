@@ -94,7 +94,7 @@ pub fn wildcard_subdomain(text: &str) -> Vec<String> {
     faults
 }
 
-/// Services' names.
+/// A label that begins with a letter.
 pub fn dns1035_label(text: &str) -> Vec<String> {
     let mut faults = Vec::new();
     if text.len() > LABEL_LEN_MAX {

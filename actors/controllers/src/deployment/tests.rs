@@ -36,6 +36,23 @@ rs/web-1    owner=deploy/web app=web hash=1 image=v1 replicas=4 have=4 available
 }
 
 #[test]
+fn pods_that_end_are_counted_once_every_set_has_told() {
+    for (of_new, expected) in [(".status.terminatingReplicas=1", json!(3)), ("", Value::Null)] {
+        let cluster = format!(
+            "
+deploy/web  replicas=4 image=v2 surge=25% unavailable=25% revision=2   <- subject
+rs/web-1    owner=deploy/web app=web hash=1 image=v1 replicas=0 desired=4 max=5 revision=1 .status.terminatingReplicas=2
+rs/web-2    owner=deploy/web app=web hash=2 image=v2 replicas=4 have=4 created=5 desired=4 max=5 revision=2 {of_new}
+"
+        );
+        let plan = testing::plan(&DeploymentController, &cluster, 1000).to_string();
+        let status = plan.lines().find(|it| it.starts_with("status deploy/web")).unwrap();
+        let told = status.contains(&format!("\"terminatingReplicas\":{expected}"));
+        assert!(told || (expected.is_null() && !status.contains("terminating")), "{status}");
+    }
+}
+
+#[test]
 fn old_sets_give_way_as_far_as_enough_is_available() {
     check(
         "

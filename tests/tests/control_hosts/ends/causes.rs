@@ -74,6 +74,19 @@ fn a_host_that_is_killed_between_a_whole_state_and_its_journal_takes_part_again(
     deed.check().unwrap();
 }
 
+#[test]
+fn a_host_that_took_the_whole_state_can_be_all_that_is_left() {
+    let mut deed = CatchUp::new();
+    deed.begin().unwrap();
+    let _asked = deed.act(Box::new(|_| Then::GoOn)).unwrap();
+    deed.check().unwrap();
+    deed.lose_the_other();
+    deed.host().cluster.rest();
+    let recovered = deed.host().cluster.kactor(&["recover", "--force-new-cluster", "--yes"]);
+    assert!(recovered.is_ok(), "{}", recovered.both());
+    deed.check().unwrap();
+}
+
 /// sled writes what it found into a file of its own as it opens; half of one stays behind when it is killed or out of space.
 #[test]
 fn half_a_file_that_opening_the_state_left_behind_harms_nobody() {

@@ -191,6 +191,11 @@ impl CatchUp {
         Self { ahead, behind, before: books.clone(), books }
     }
 
+    /// The host that had everything is gone for good.
+    pub fn lose_the_other(&mut self) {
+        self.ahead.cluster.rest();
+    }
+
     /// One more object, by the host that has everything.
     pub fn write_one(&mut self) -> Result<(), String> {
         self.books.write_one(&self.ahead.cluster)

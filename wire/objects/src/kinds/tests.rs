@@ -186,6 +186,28 @@ fn a_service_keeps_what_was_given_out() {
 }
 
 #[test]
+fn a_balancers_class_its_port_for_checks_and_its_family_stay() {
+    let old = json!({"spec": {
+        "type": "LoadBalancer", "clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"],
+        "ipFamilies": ["IPv4"], "loadBalancerClass": "example.com/a",
+        "externalTrafficPolicy": "Local", "healthCheckNodePort": 30081,
+        "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}],
+    }});
+    assert_eq!(change("services", &old, &old), "");
+    for (field, value, fault) in [
+        ("loadBalancerClass", json!("example.com/b"), "may not change once set"),
+        ("healthCheckNodePort", json!(30082), "field is immutable"),
+        ("ipFamilies", json!(["IPv6"]), "may not change once set"),
+    ] {
+        let mut new = old.clone();
+        new["spec"][field] = value;
+        let faults = change("services", &old, &new);
+        let is_it = |it: &str| it.starts_with(&format!("spec.{field}")) && it.ends_with(fault);
+        assert!(faults.lines().any(is_it), "{faults}");
+    }
+}
+
+#[test]
 fn a_headless_service_that_is_replaced_without_its_none_stays_headless() {
     let old = json!({"spec": {"type": "ClusterIP", "clusterIP": "None", "clusterIPs": ["None"]}});
     let mut new = json!({"spec": {"type": "ClusterIP"}});

@@ -126,6 +126,17 @@ fn a_negative_grace_period_is_one_second_and_has_room_for_a_sleep() {
 }
 
 #[test]
+fn on_the_hosts_network_a_pod_gets_its_host_ports_and_a_template_does_not() {
+    let mut pod = minimal();
+    pod["spec"]["hostNetwork"] = json!(true);
+    pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80}]);
+    let mut template = pod["spec"].clone();
+    default::spec(&mut template);
+    assert_eq!(template["containers"][0]["ports"][0]["hostPort"], Value::Null);
+    assert_eq!(defaulted(pod)["spec"]["containers"][0]["ports"][0]["hostPort"], 80);
+}
+
+#[test]
 fn a_mirror_pod_is_on_a_node() {
     let mut pod = defaulted(minimal());
     pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
