@@ -16,6 +16,8 @@ pub mod framework;
 pub mod herds;
 pub mod looks;
 pub mod nominated;
+#[cfg(feature = "shell")]
+mod outbox;
 pub mod plugins;
 pub mod profile;
 pub mod queue;

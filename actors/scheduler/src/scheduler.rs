@@ -475,11 +475,8 @@ impl Profile {
 
 /// The selectors of the Services that select the Pod and of what keeps a number of its like.
 fn kin_of(pod: &Pod, view: &ClusterView) -> Vec<Selector> {
-    let services = view
-        .services()
-        .in_namespace(pod.meta.namespace())
-        .filter_map(|it| it.selector.clone())
-        .filter(|it| it.matches(&pod.meta.labels));
+    let services = view.services().selecting(&pod.meta).into_iter();
+    let services = services.filter_map(|it| it.selector.clone());
     let owner = pod.meta.controller().and_then(|it| view.by_uid(&it.uid));
     let of_owner = match owner.and_then(|it| view.object(&it.key)) {
         Some(Object::ReplicaSet(it)) => Some(it.selector.clone()),

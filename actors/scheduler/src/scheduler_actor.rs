@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_protocol::store::Key;
-use kactor_protocol::{Reign, TraceId};
+use kactor_protocol::{Reign, TraceId, Uid};
 use kactor_runtime::StartError;
 use kactor_runtime::env::{BoxFuture, Lane};
 use kactor_runtime::prelude::*;
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use crate::config::Configuration;
 use crate::figures::{Figures, Tried};
+use crate::outbox::Outbox;
 use crate::profile::DEFAULT_SCHEDULER;
 use crate::refusal::Refusals;
 use crate::scheduler::{
@@ -26,6 +27,13 @@ use crate::scheduler::{
     Scheduler, Told,
 };
 use crate::send::Sender;
+
+/// Under way at once: enough bindings to share a sync, and so few of the rest that it holds up none of them.
+const BINDINGS_MAX: usize = 256;
+const PREEMPTIONS_MAX: usize = 64;
+const REFUSALS_MAX: usize = 16;
+/// After a step that took at least this long, the lane is others' for a quarter of that time.
+const DEAR_MIN: Duration = Duration::from_millis(4);
 
 /// Starts the scheduler that is configured so; it works while this host leads. Gives what monitors read of it.
 pub fn start(
@@ -60,6 +68,13 @@ struct Host {
     figures: Figures,
 }
 
+/// What a Pod's status and Events shall say of its last try.
+struct Refused {
+    uid: Uid,
+    note: Note,
+    nominated: Option<Arc<str>>,
+}
+
 struct SchedulerActor {
     host: Host,
     configuration: Configuration,
@@ -69,6 +84,11 @@ struct SchedulerActor {
     /// Counts fresh starts: what was under way before one is ignored.
     era: u64,
     alarm: Option<SpawnHandle>,
+    rests_until: Duration,
+    /// By node, with the time of the step that chose it.
+    bindings: Outbox<Arc<str>, (BindRequest, Duration)>,
+    preemptions: Outbox<Uid, PreemptRequest>,
+    refusals: Outbox<Key, Refused>,
     n_bound: u64,
     n_conflicts: u64,
 }
@@ -85,6 +105,10 @@ impl SchedulerActor {
             reign: None,
             era: 0,
             alarm: None,
+            rests_until: Duration::ZERO,
+            bindings: Outbox::new(BINDINGS_MAX),
+            preemptions: Outbox::new(PREEMPTIONS_MAX),
+            refusals: Outbox::new(REFUSALS_MAX),
             n_bound: 0,
             n_conflicts: 0,
         }
@@ -122,6 +146,9 @@ impl SchedulerActor {
             Batch::Changes(changes) => self.scheduler.changed(&changes, &view),
             Batch::Everything => {
                 self.era += 1;
+                self.bindings.clear();
+                self.preemptions.clear();
+                self.refusals.clear();
                 let seed = self.host.system.env().random_u64();
                 self.scheduler = Scheduler::configured(self.configuration.clone(), seed);
                 let all: Vec<Changed> = view.objects().cloned().map(Changed::appeared).collect();
@@ -134,21 +161,54 @@ impl SchedulerActor {
         if self.reign.is_none() {
             return;
         }
-        let (view, now) = (self.host.view.snapshot(), self.host.system.env().monotonic());
+        let now = self.host.system.env().monotonic();
+        if now < self.rests_until {
+            return self.wake_at(Some(self.rests_until), ctx);
+        }
+        let view = self.host.view.snapshot();
         let step = self.scheduler.step(&view, now);
         drop(view);
         self.host.figures.queued(self.scheduler.queued());
         step.changes.into_iter().for_each(|it| self.change(it, ctx));
-        step.binds.into_iter().for_each(|it| self.bind(it, now, ctx));
+        for request in step.binds {
+            self.refusals.forget(&request.pod);
+            self.bindings.put(request.node.clone(), (request, now));
+        }
+        self.send_waiting(ctx);
         step.inquiries.into_iter().for_each(|it| self.ask(it, ctx));
         step.room_inquiries.into_iter().for_each(|it| self.ask_rooms(it, ctx));
         step.compared.iter().for_each(|it| self.note_scores(it));
-        step.told.into_iter().for_each(|it| self.tell(it, now, ctx));
-        step.preemptions.into_iter().for_each(|it| self.preempt(it, ctx));
+        step.told.into_iter().for_each(|it| self.tell(it, now));
+        step.preemptions.into_iter().for_each(|it| self.preemptions.put(it.uid.clone(), it));
+        self.send_waiting(ctx);
+        let took = self.host.system.env().monotonic().saturating_sub(now);
+        if took >= DEAR_MIN {
+            self.rests_until = now + took + took / 4;
+        }
+        self.wake_at(step.next, ctx);
+    }
+
+    /// Sends what has its turn.
+    fn send_waiting(&mut self, ctx: &mut Context<Self>) {
+        if self.reign.is_none() {
+            return; // Nothing would fence it.
+        }
+        while let Some((request, began)) = self.bindings.take() {
+            self.bind(request, began, ctx);
+        }
+        while let Some(refused) = self.refusals.take() {
+            self.tell_refused(refused, ctx);
+        }
+        while let Some(request) = self.preemptions.take() {
+            self.preempt(request, ctx);
+        }
+    }
+
+    fn wake_at(&mut self, at: Option<Duration>, ctx: &mut Context<Self>) {
         if let Some(alarm) = self.alarm.take() {
             ctx.cancel_future(alarm);
         }
-        if let Some(at) = step.next {
+        if let Some(at) = at {
             let alarm = self.host.system.env().clock.sleep_until(at);
             self.alarm = Some(ctx.spawn(alarm.into_actor(self).map(|(), actor, ctx| {
                 actor.alarm = None;
@@ -170,6 +230,8 @@ impl SchedulerActor {
             (request, outcome)
         };
         ctx.spawn(work.into_actor(self).map(move |(request, (outcome, why)), actor, ctx| {
+            actor.bindings.ended();
+            actor.send_waiting(ctx);
             if actor.era == era {
                 actor.bind_ended(&request, began, outcome, why, ctx);
             }
@@ -240,6 +302,8 @@ impl SchedulerActor {
             (request, outcome)
         };
         ctx.spawn(work.into_actor(self).map(move |(request, (gone, refused)), actor, ctx| {
+            actor.preemptions.ended();
+            actor.send_waiting(ctx);
             for victim in gone {
                 let message = format!("Preempted by pod {} on node {}", request.uid, request.node);
                 actor.say(&Note::new(&victim, Severity::Normal, "Preempted", message));
@@ -273,12 +337,12 @@ impl SchedulerActor {
             self.host.system.note(request.pod.to_string(), text);
         }
         if let Some(told) = self.scheduler.bind_ended(request, outcome) {
-            self.tell(told, began, ctx);
+            self.tell(told, began);
         }
         self.step(ctx);
     }
 
-    fn tell(&self, told: Told, began: Duration, ctx: &mut Context<Self>) {
+    fn tell(&mut self, told: Told, began: Duration) {
         match told {
             Told::Bound { pod, node, .. } => {
                 self.count(&pod, Tried::Scheduled, began);
@@ -291,27 +355,33 @@ impl SchedulerActor {
                 if refusals.preemption.is_some() {
                     self.host.figures.preempted(0);
                 }
-                let message = refusals.to_string();
-                let note = Note::new(&pod, Severity::Warning, "FailedScheduling", &*message);
+                let note =
+                    Note::new(&pod, Severity::Warning, "FailedScheduling", refusals.to_string());
                 self.note(&note);
                 self.note_nodes(&pod, &refusals);
-                let change = self.refused_status(&pod, message, nominated);
-                let sender = self.sender();
-                let work = async move {
-                    match change {
-                        Some(status) => sender.patch_status(&pod, &uid, status).await,
-                        None => Ok(()),
-                    }
-                };
-                ctx.spawn(work.into_actor(self).map(move |result, actor, _| {
-                    if let Err(status) = result {
-                        tracing::debug!(status = status.message, "PodScheduled was not told");
-                    }
-                    // Last: whoever hears of it looks at the condition.
-                    actor.host.events.say(&actor.reporter_of(&note.about), &note);
-                }));
+                self.refusals.put(pod, Refused { uid, note, nominated });
             }
         }
+    }
+
+    fn tell_refused(&self, Refused { uid, note, nominated }: Refused, ctx: &mut Context<Self>) {
+        let (sender, pod) = (self.sender(), note.about.clone());
+        let change = self.refused_status(&pod, note.message.clone(), nominated);
+        let work = async move {
+            match change {
+                Some(status) => sender.patch_status(&pod, &uid, status).await,
+                None => Ok(()),
+            }
+        };
+        ctx.spawn(work.into_actor(self).map(move |result, actor, ctx| {
+            if let Err(status) = result {
+                tracing::debug!(status = status.message, "PodScheduled was not told");
+            }
+            // Last: whoever hears of it looks at the condition.
+            actor.host.events.say(&actor.reporter_of(&note.about), &note);
+            actor.refusals.ended();
+            actor.send_waiting(ctx);
+        }));
     }
 
     fn count(&self, pod: &Key, result: Tried, began: Duration) {
@@ -349,7 +419,7 @@ impl SchedulerActor {
         }
     }
 
-    /// `PodScheduled` is false for this reason, and the Pod waits for this node; nothing if its status says so already.
+    /// `PodScheduled` is false for this reason, and the Pod waits for this node; nothing if its status says so already, or it has a node by now.
     fn refused_status(
         &self,
         pod: &Key,
@@ -357,7 +427,7 @@ impl SchedulerActor {
         nominated: Option<Arc<str>>,
     ) -> Option<Value> {
         let view = self.host.view.snapshot();
-        let current = view.pods().get(pod)?;
+        let current = view.pods().get(pod).filter(|it| it.node.is_none())?;
         let before = Condition::find(&current.conditions, "PodScheduled");
         let is_told = |it: &Condition| it.status == "False" && it.message == message;
         let is_nominated = current.nominated == nominated;
