@@ -126,6 +126,7 @@ impl SharedView {
                         self.apply(change.revision, &change.key, change.current.as_ref(), &open);
                     }
                     Ok(WatchItem::Progress(revision)) => self.advance(revision),
+                    Err(WatchClosed::Slow) => watch.resume(),
                     Err(closed) => break closed,
                 }
             };

@@ -2,7 +2,7 @@
 //!
 //! What is judged by, such as policy, must be as new as the store, and a task that copies changes would
 //! always lag a little. So the one who asks drains the watch first, without waiting. A watch that fell behind
-//! is replaced by a new list, so the mirror is right after every `drain`, however long nobody asked.
+//! what the store remembers is replaced by a new list, so the mirror is right after every `drain`, however long nobody asked.
 
 use futures::FutureExt;
 use kactor_protocol::store::Key;
@@ -49,6 +49,7 @@ impl Follower {
                 Some(Ok(WatchItem::Progress(_))) => {}
                 // Nothing will change any more. A new watch would end at once, and the next one.
                 Some(Err(WatchClosed::Stopped)) => return,
+                Some(Err(WatchClosed::Slow)) => watch.resume(),
                 Some(Err(_)) => {
                     self.watch = None;
                     self.refill(store, &mut take);

@@ -111,6 +111,16 @@ impl Watch {
         Poll::Pending
     }
 
+    /// Goes on behind what it told last, after it was closed as `Slow`: what it missed is far less than all that there is.
+    pub fn resume(&mut self) {
+        if let Some(id) = self.live.take() {
+            self.table.hub().remove(&self.interest, id);
+        }
+        self.mailbox = Arc::default();
+        self.backlog.clear();
+        self.looked = self.told;
+    }
+
     fn tell(&mut self, change: Arc<Change>) -> WatchItem {
         assert!(change.revision > self.told, "a watch never goes back");
         self.told = change.revision;

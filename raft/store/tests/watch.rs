@@ -12,7 +12,9 @@ use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Machine;
 use kactor_state::Command;
-use kactor_store::{ReadError, Store, WATCH_BUFFER_LEN_MAX, Watch, WatchClosed, WatchItem};
+use kactor_store::{
+    Follower, ReadError, Step, Store, WATCH_BUFFER_LEN_MAX, Watch, WatchClosed, WatchItem,
+};
 
 fn with_store<F: Future<Output = ()>>(test: impl FnOnce(Store) -> F) {
     let machine = Machine::with_gateway_lanes(1);
@@ -153,5 +155,24 @@ fn waiting_for_a_revision_ends_when_it_is_there_or_at_the_deadline() {
         assert_eq!(store.wait_applied(Revision(9), later).await, Err(ReadError::Stopped));
         let mut watch = store.watch("", Revision(1)).unwrap();
         assert_eq!(watch.next().await, Err(WatchClosed::Stopped));
+    });
+}
+
+#[test]
+fn a_follower_that_was_not_asked_for_long_hears_what_it_missed_and_no_more() {
+    with_store(|store| async move {
+        put(&store, "//pods/default/old", "{}").await;
+        let mut follower = Follower::new("//pods/");
+        follower.drain(&store, |_| ());
+        let mut written = Vec::new();
+        for nth in 0..WATCH_BUFFER_LEN_MAX + 10 {
+            written.push(put(&store, &format!("//pods/default/p{nth}"), "{}").await);
+        }
+        let mut heard = Vec::new();
+        follower.drain(&store, |step| match step {
+            Step::Put(it) => heard.push(it.modified),
+            Step::Reset | Step::Gone(_) => panic!("it reads all anew"),
+        });
+        assert_eq!(heard, written);
     });
 }
