@@ -86,7 +86,8 @@ async fn pods(access: &Access, pids: &[u32]) -> Figures {
 
 async fn fan_out(access: &Access, pids: &[u32]) -> (String, String) {
     let mut watchers = Vec::new();
-    let path = format!("{CONFIGS}?watch=1&labelSelector=watched");
+    // Without a version kube-apiserver has each watcher wait until its cache has heard from etcd.
+    let path = format!("{CONFIGS}?watch=1&labelSelector=watched&resourceVersion=0");
     for _ in 0..WATCHERS {
         let mut watch = Connection::open(access).await.unwrap().watch(&path).await.unwrap();
         watchers.push(tokio::spawn(async move {

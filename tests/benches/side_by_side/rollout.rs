@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use kactor_tests::harness::{Access, Call, Cluster, Connection, Runtime};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::pods::{pod, until_it_takes_pods};
 use crate::table::Row;
-use crate::{seconds, usage};
+use crate::{answers, seconds, soon, usage};
 
 const NODES: usize = 250;
 const REPLICAS: usize = 10_000;
@@ -19,6 +19,7 @@ pub async fn measure(rows: &mut Vec<Row>) {
     cluster.spawn_with(&["--hollow-nodes", &NODES.to_string()]);
     until_it_takes_pods(&cluster).await;
     let mut connection = Connection::open(&Access::admin(&cluster)).await.unwrap();
+    soon(Instant::now(), || answers(&cluster, "/api/v1/nodes", all_take_pods)).await;
     let labels = json!({"app": "large"});
     let template = json!({"metadata": {"labels": labels}, "spec": pod("", "demo:1")["spec"]});
     let deployment = json!({
@@ -39,4 +40,12 @@ pub async fn measure(rows: &mut Vec<Row>) {
     let memory = usage::resident_mb(&[cluster.pid()]);
     let text = format!("{}, {memory:.0} MB", seconds(begun.elapsed()));
     rows.push(Row::of(&format!("{REPLICAS} replicas ready on {NODES} hollow nodes"), text, ""));
+}
+
+fn all_take_pods(list: &str) -> bool {
+    let list: Value = serde_json::from_str(list).unwrap();
+    let nodes = list["items"].as_array().into_iter().flatten();
+    let open =
+        nodes.filter(|it| it["spec"]["taints"].is_null() && crate::is_ready(&it.to_string()));
+    open.count() == NODES
 }
