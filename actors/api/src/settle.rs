@@ -112,7 +112,7 @@ impl Writing<'_> {
         if !occasion.mutate(&mut mutation, &mut seen, old_body, told).await? {
             return Ok(());
         }
-        *object = self.taken(seen, life)?;
+        *object = self.taken(object, seen, life)?;
         let before = object.clone();
         self.admission(life.old()).mutate(object)?;
         if *object != before {
@@ -120,7 +120,7 @@ impl Writing<'_> {
         }
         let mut seen = Some(self.unborn(object, life));
         if occasion.mutate(&mut mutation, &mut seen, old_body, told).await? {
-            *object = self.taken(seen, life)?;
+            *object = self.taken(object, seen, life)?;
         }
         Ok(())
     }
@@ -147,11 +147,11 @@ impl Writing<'_> {
     }
 
     /// The object that webhooks made of it, prepared.
-    fn taken(&self, seen: Option<Value>, life: &Life<'_>) -> Result<Value, Status> {
+    fn taken(&self, before: &Value, seen: Option<Value>, life: &Life<'_>) -> Result<Value, Status> {
         let changed = seen.unwrap_or_default();
-        let mut object = match (self.scale(), life.old()) {
-            (Some(_), Some(old)) => self.scaled(old, &changed)?,
-            _ => changed,
+        let mut object = match self.scale() {
+            Some(_) => self.scaled(before, &changed)?,
+            None => changed,
         };
         self.prepare(&mut object, life)?;
         Ok(object)

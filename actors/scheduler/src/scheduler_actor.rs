@@ -200,8 +200,20 @@ impl SchedulerActor {
             self.tell_refused(refused, ctx);
         }
         while let Some(request) = self.preemptions.take() {
-            self.preempt(request, ctx);
+            if self.still_waits(&request) {
+                self.preempt(request, ctx);
+            } else {
+                self.preemptions.ended();
+                self.scheduler.preemption_ended(&request);
+            }
         }
+    }
+
+    /// Nobody has to go for a Pod that went, or got a node, before its turn came.
+    fn still_waits(&self, request: &PreemptRequest) -> bool {
+        let view = self.host.view.snapshot();
+        let pod = view.pods().get(&request.pod).filter(|it| it.meta.uid == request.uid);
+        pod.is_some_and(|it| it.node.is_none() && it.is_active())
     }
 
     fn wake_at(&mut self, at: Option<Duration>, ctx: &mut Context<Self>) {

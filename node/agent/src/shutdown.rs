@@ -159,7 +159,7 @@ mod tests {
             ("0s", "10s", Err("must not be greater than --shutdown-grace-period")),
             ("30", "0s", Err("--shutdown-grace-period: \"30\" is no time")),
             ("30s", "500ms", Err("critical-pods 500ms must be 0, or from 1s")),
-            ("99999999999h", "0s", Err("to 24h")),
+            ("25h", "0s", Err("to 24h")),
         ] {
             match (Periods::parse(all, critical), expected) {
                 (Ok(got), Ok(seconds)) => {

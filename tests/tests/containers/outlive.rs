@@ -173,7 +173,6 @@ fn an_interrupt_and_down_leave_the_pods_for_the_next_start() {
     assert_goes_on(&kubectl, &before);
 }
 
-/// A pod's own address, out of `lives`.
 /// What a purge that keeps the data leaves is what a reboot does.
 #[test]
 fn what_a_container_said_before_a_reboot_is_its_previous_log() {
@@ -194,6 +193,7 @@ fn what_a_container_said_before_a_reboot_is_its_previous_log() {
     assert_eq!(kubectl.ok(&["logs", "--previous", "says"]), first);
 }
 
+/// A pod's own address, out of `lives`.
 fn pod_address(lives: &str) -> &str {
     let web = lives.lines().find(|it| it.starts_with("web-")).unwrap();
     web.split(' ').nth(3).unwrap()

@@ -285,8 +285,8 @@ impl Compaction {
     fn new() -> Self {
         let mut books = Books::new();
         let mut host = with_some("host-a", &mut books);
-        // Just below the 64 MiB that the past may have.
-        books.update(&host.cluster, 72, LARGE).unwrap();
+        // Just below the 16 MiB that the past may have.
+        books.update(&host.cluster, 17, LARGE).unwrap();
         host.save();
         Self { host, before: books.clone(), books }
     }
