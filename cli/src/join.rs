@@ -66,13 +66,15 @@ pub fn check(
             dir.root().display()
         );
     }
-    let cut_short = dir.joining().exists();
-    match (kept.filter(|it| it.joined), invitation) {
+    let member = kept.filter(|it| it.joined);
+    // What is kept is written last: beside it the marker says only that it was not removed in time.
+    let cut_short = member.is_none() && dir.joining().exists();
+    match (member, invitation) {
         _ if cut_short && invitation.is_none() => bail!(
             "joining a cluster was cut short in {}; give the same --join and --token again (or `kactor down --purge` to begin anew)",
             dir.root().display()
         ),
-        (Some(kept), Some(invitation)) if !cut_short => {
+        (Some(kept), Some(invitation)) => {
             let ours = pki::key_hash(&kept.ca);
             if ours == Some(invitation.token.ca.0) {
                 return Ok(()); // The line that was used the first time; it says nothing new.
@@ -145,9 +147,18 @@ pub async fn join(
         take_share(env, dir, &reply.cluster, share).await?;
     }
     kept.write(dir)?;
-    std::fs::remove_file(dir.joining())
-        .with_context(|| format!("removing {}", dir.joining().display()))?;
+    conclude(dir)?;
     Ok(kept)
+}
+
+/// Removes the marker of a joining that is whole.
+pub fn conclude(dir: &DataDir) -> anyhow::Result<()> {
+    match std::fs::remove_file(dir.joining()) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing {}", dir.joining().display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Asks in the latest format that the door understands, and answers what it said to that. What is not understood costs no

@@ -60,6 +60,9 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     let lock = dir.lock(&holder)?;
     dir.check_whole()?;
+    if kept.as_ref().is_some_and(|it| it.joined) {
+        join::conclude(&dir)?;
+    }
     if let Some(kept) = kept.as_ref().filter(|_| !args.peer.is_empty()) {
         kept.write(&dir)?; // Until the others are found, no start needs to be told again.
     }

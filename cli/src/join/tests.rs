@@ -50,7 +50,7 @@ fn a_joining_that_was_cut_short_goes_on_only_by_joining() {
     let alone = refusal(&dir, None, None);
     assert!(alone.contains("cut short") && alone.contains("--join"), "{alone}");
     assert_eq!(refusal(&dir, None, Some(&invitation([0; 32]))), "");
-    assert_eq!(refusal(&dir, Some(&kept(true)), Some(&invitation([0; 32]))), "");
+    assert_eq!(refusal(&dir, Some(&kept(true)), None), "", "all was written but the marker's end");
 }
 
 fn request() -> JoinRequest {

@@ -7,7 +7,7 @@ use kactor_tests::harness::patience::{PATIENCE, Patience};
 use kactor_tests::harness::steps::{Step, Then};
 
 use super::books::Books;
-use super::deeds::{CatchUp, Deed, with_some};
+use super::deeds::{CatchUp, Deed, Join, with_some};
 use crate::control_hosts::{block_on, read, three, wait_until, write};
 
 /// As in a rolling upgrade: each host is away while the others forget the entries that it lacks, comes back, and starts again.
@@ -85,6 +85,18 @@ fn a_host_that_took_the_whole_state_can_be_all_that_is_left() {
     let recovered = deed.host().cluster.kactor(&["recover", "--force-new-cluster", "--yes"]);
     assert!(recovered.is_ok(), "{}", recovered.both());
     deed.check().unwrap();
+}
+
+#[test]
+fn a_host_that_is_killed_when_it_has_joined_and_not_yet_noted_that_needs_its_line_no_more() {
+    let mut deed = Join::new();
+    deed.begin().unwrap();
+    let is_last = |it: &Step| it.what == "remove" && it.path.ends_with("joining");
+    let ask = move |step: &Step| if is_last(step) { Then::Kill } else { Then::GoOn };
+    let asked = deed.act(Box::new(ask)).unwrap();
+    assert!(asked.last().is_some_and(|it| is_last(&it)), "it was not killed there");
+    deed.check().unwrap();
+    assert!(!deed.host().cluster.data_dir().join("joining").exists());
 }
 
 /// sled writes what it found into a file of its own as it opens; half of one stays behind when it is killed or out of space.

@@ -126,7 +126,7 @@ impl Deed for FirstStart {
 }
 
 /// A host lets another one in; the printed line is given again when that was ended.
-struct Join {
+pub struct Join {
     old: Host,
     new: Host,
     line: Vec<String>,
@@ -135,7 +135,7 @@ struct Join {
 }
 
 impl Join {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut books = Books::new();
         let mut old = with_some("host-a", &mut books);
         let line = token(&old.cluster, &["--ttl", "24h"]);
