@@ -41,6 +41,7 @@ mod manifests;
 mod network_look;
 mod notify_gone;
 mod orphans;
+mod own_status;
 mod plugged;
 
 /// How often a node says that it lives.
@@ -73,7 +74,11 @@ pub struct AgentActor {
     registered: bool,
     /// Why it is not, when that was tried last.
     unregistered: Option<String>,
+    /// What the API took last.
     node_status: Value,
+    is_publishing: bool,
+    /// The API may hold another status than that.
+    is_overwritten: bool,
     /// Of the node's object, as its feed last had it.
     node_uid: String,
     /// When the API was told last that this node is not lost; and whether it must be told again.
@@ -124,6 +129,8 @@ impl AgentActor {
             registered: false,
             unregistered: None,
             node_status: Value::Null,
+            is_publishing: false,
+            is_overwritten: false,
             node_uid: String::new(),
             said_alive: None,
             is_given_up: false,
@@ -218,29 +225,6 @@ impl AgentActor {
         for actor in pods {
             actor.tell_from(self, ctx, LookAgain);
         }
-    }
-
-    fn publish(&mut self, ctx: &mut Context<Self>) {
-        let status = node_object::status(
-            &self.machine,
-            &self.health,
-            &self.node_status,
-            self.host.env.wall(),
-        );
-        // After a restart the node's network is known with its object: to call the node unready for the moment
-        // before would take its pods out of their services.
-        let knows_itself = self.feeds.get(&Feed::Nodes).is_some_and(|it| it.position().is_some());
-        if !self.registered || !knows_itself || status == self.node_status {
-            return;
-        }
-        let name = self.host.config.node_name.clone();
-        let target = self.node_target(Some("status"), Some(&name));
-        let patched = self.call(ApiVerb::StrategicPatch, target, &json!({ "status": status }));
-        ctx.spawn(patched.into_actor(self).map(move |reply, actor, ctx| match reply {
-            Ok(reply) if reply.code < 300 => actor.node_status = status,
-            Ok(reply) if reply.code == 404 => actor.register(ctx),
-            _ => drop(ctx.run_later(AGAIN, |actor, ctx| actor.publish(ctx))),
-        }));
     }
 
     fn follow(&mut self, feed: Feed, ctx: &mut Context<Self>) {
@@ -430,7 +414,7 @@ impl AgentActor {
         let now = self.host.env.monotonic();
         if self.said_alive.is_none_or(|it| now >= it + HEARTBEAT_EVERY) {
             (self.said_alive, self.is_given_up) = (Some(now), false);
-            self.node_status = Value::Null;
+            (self.node_status, self.is_overwritten) = (Value::Null, true);
         } else {
             self.is_given_up = true;
         }
@@ -455,7 +439,7 @@ impl AgentActor {
                 self.say_alive();
             }
             if node_object::is_blanked(node, &self.machine) {
-                self.node_status["nodeInfo"] = Value::Null; // so that it is said again
+                self.is_overwritten = true;
             }
         }
         self.network.changed(feed, &change.namespace, &change.name, object.as_ref());

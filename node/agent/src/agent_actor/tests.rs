@@ -19,14 +19,16 @@ use crate::start::{AGENT, NodeParts};
 
 mod going_down;
 mod own_cpus;
+mod own_status;
 
-/// Takes every write, and keeps it: the name of its object, or its resource where it has none yet.
+/// Takes every write, and keeps it: the name of its object, or its resource where it has none yet. Writes wait while a test holds the lock.
 #[derive(Default)]
-struct Notes(Mutex<Vec<(String, Value)>>);
+struct Notes(Mutex<Vec<(String, Value)>>, tokio::sync::RwLock<()>);
 
 #[async_trait]
 impl ControlPlane for Notes {
     async fn call(&self, call: CallApi) -> Result<ApiReply, Unanswered> {
+        let _turn = self.1.read().await;
         let body = serde_json::from_slice(&call.body).unwrap_or_default();
         self.0.lock().unwrap().push((call.target.name.unwrap_or(call.target.resource), body));
         Ok(ApiReply { code: 200, body: Bytes::new() })
