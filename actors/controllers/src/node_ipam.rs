@@ -10,7 +10,7 @@ use kactor_view::{Changed, ClusterView, Object};
 use serde_json::json;
 
 use crate::controller::{Controller, NoMemory, Pass};
-use crate::plan::{Plan, Severity};
+use crate::plan::{Pace, Plan, Severity};
 
 pub struct NodeIpam {
     pub cluster: CidrRange,
@@ -81,7 +81,8 @@ impl Controller for NodeIpam {
     }
 
     fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
-        let mut plan = Plan::new();
+        // A node is not ready before it has its range: none waits for the write of another.
+        let mut plan = Plan { pace: Pace::Abreast, ..Plan::new() };
         let nodes = pass.view.nodes();
         let given: Vec<CidrRange> =
             nodes.iter().filter_map(|it| CidrRange::parse(it.pod_cidr.as_deref()?)).collect();
@@ -99,7 +100,8 @@ impl Controller for NodeIpam {
             let part = part.to_string();
             assert!(planned.insert(part.clone()), "a range is given once");
             let spec = json!({"podCIDR": part, "podCIDRs": [part]});
-            plan.patch_exactly(&node.meta, json!({"spec": spec}));
+            // Not of this very revision, which a new node soon leaves: the API lets nobody change a range that is given.
+            plan.patch(&node.meta, json!({"spec": spec}));
         }
         plan
     }
@@ -108,7 +110,8 @@ impl Controller for NodeIpam {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Life;
+    use crate::plan::Request;
+    use crate::testing::{Life, plan};
 
     fn ipam(cluster: &str) -> NodeIpam {
         NodeIpam { cluster: CidrRange::parse(cluster).unwrap(), node_prefix: 24 }
@@ -122,6 +125,16 @@ mod tests {
         let given: Vec<_> =
             life.field("nodes", "/spec/podCIDR").into_iter().map(|it| it.1).collect();
         assert_eq!(given, ["10.244.1.0/24", "10.244.0.0/24", "10.244.4.0/24", "10.244.2.0/23"]);
+    }
+
+    #[test]
+    fn no_node_waits_for_another_nor_loses_its_turn_by_a_taint_that_came_meanwhile() {
+        let planned = plan(&ipam("10.244.0.0/16"), "node/a <- subject\nnode/b", 0);
+        assert_eq!((planned.pace, planned.effects.len()), (Pace::Abreast, 2));
+        for effect in planned.effects {
+            let Request::Patch { patch, .. } = effect.request else { panic!("{effect}") };
+            assert_eq!(patch["metadata"].get("resourceVersion"), None);
+        }
     }
 
     #[test]
