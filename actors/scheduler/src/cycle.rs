@@ -19,7 +19,7 @@ use crate::trial::Trial;
 /// Scores that are told of.
 const SCORES_TOLD: usize = 5;
 /// Of so many nodes all are looked at (minFeasibleNodesToFind).
-const NODES_MIN: usize = 100;
+pub(crate) const NODES_MIN: usize = 100;
 /// More looks than this are no shorter way.
 const LOOKS_MAX: usize = 200;
 

@@ -22,6 +22,7 @@ pub mod plugins;
 pub mod profile;
 pub mod queue;
 pub mod refusal;
+mod rest;
 pub mod scheduler;
 #[cfg(feature = "shell")]
 mod scheduler_actor;

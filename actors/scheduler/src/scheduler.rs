@@ -27,9 +27,11 @@ use crate::storage::Storage;
 mod explain;
 mod inquiries;
 mod preemption;
+mod twins;
 mod volumes;
 
 use self::inquiries::Inquiries;
+use self::twins::Firsts;
 pub use inquiries::{Inquiry, RoomInquiry};
 pub use preemption::PreemptRequest;
 pub use volumes::ChangeRequest;
@@ -97,6 +99,8 @@ pub struct Step {
     pub inquiries: Vec<Inquiry>,
     pub room_inquiries: Vec<RoomInquiry>,
     pub told: Vec<Told>,
+    /// Of a refused Pod in `told`, the others of which the same is to be told. There are none up to 100 nodes.
+    pub twins: BTreeMap<Key, Vec<(Key, Uid)>>,
     /// Of Pods that were given a node, how the best ones compared.
     pub compared: Vec<Compared>,
     /// Step again at this time even if nothing changes.
@@ -265,8 +269,14 @@ impl Scheduler {
         self.follow_held(now, &mut step);
         self.follow_inquiries(view, now, &mut step);
         let first = self.profiles[0].clone();
+        let mut firsts = Firsts::default();
         for seeker in self.queue.take(now, PODS_PER_STEP_MAX, |a, b| first.compare(a, b)) {
+            let (may_have_twins, n_told) = (self.may_have_twins(&seeker), step.told.len());
+            if may_have_twins && self.refuse_twin(&seeker, &firsts, &mut step) {
+                continue;
+            }
             self.try_pod(&seeker, view, now, &mut step);
+            firsts.note(&seeker, step.told.get(n_told).filter(|_| may_have_twins));
         }
         let next = [self.queue.next_deadline(), self.held_until(), self.inquiries.due()];
         step.next = next.into_iter().flatten().min();

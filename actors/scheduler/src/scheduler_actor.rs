@@ -2,6 +2,7 @@
 //!
 //! It works while this host leads; a new reign begins from the whole view. Outcomes of a former reign are ignored.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::config::Configuration;
 use crate::figures::{Figures, Tried};
 use crate::outbox::Outbox;
 use crate::profile::DEFAULT_SCHEDULER;
-use crate::refusal::Refusals;
+use crate::rest;
 use crate::scheduler::{
     BindOutcome, BindRequest, ChangeRequest, Compared, Inquiry, PreemptRequest, RoomInquiry,
     Scheduler, Told,
@@ -32,8 +33,6 @@ use crate::send::Sender;
 const BINDINGS_MAX: usize = 256;
 const PREEMPTIONS_MAX: usize = 64;
 const REFUSALS_MAX: usize = 16;
-/// After a step that took at least this long, the lane is others' for a quarter of that time.
-const DEAR_MIN: Duration = Duration::from_millis(4);
 
 /// Starts the scheduler that is configured so; it works while this host leads. Gives what monitors read of it.
 pub fn start(
@@ -178,13 +177,10 @@ impl SchedulerActor {
         step.inquiries.into_iter().for_each(|it| self.ask(it, ctx));
         step.room_inquiries.into_iter().for_each(|it| self.ask_rooms(it, ctx));
         step.compared.iter().for_each(|it| self.note_scores(it));
-        step.told.into_iter().for_each(|it| self.tell(it, now));
+        step.told.into_iter().for_each(|it| self.tell(it, &step.twins, now));
         step.preemptions.into_iter().for_each(|it| self.preemptions.put(it.uid.clone(), it));
         self.send_waiting(ctx);
-        let took = self.host.system.env().monotonic().saturating_sub(now);
-        if took >= DEAR_MIN {
-            self.rests_until = now + took + took / 4;
-        }
+        self.rests_until = rest::until(now, self.host.system.env().monotonic());
         self.wake_at(step.next, ctx);
     }
 
@@ -200,20 +196,13 @@ impl SchedulerActor {
             self.tell_refused(refused, ctx);
         }
         while let Some(request) = self.preemptions.take() {
-            if self.still_waits(&request) {
+            if request.is_wanted(&self.host.view.snapshot()) {
                 self.preempt(request, ctx);
             } else {
                 self.preemptions.ended();
                 self.scheduler.preemption_ended(&request);
             }
         }
-    }
-
-    /// Nobody has to go for a Pod that went, or got a node, before its turn came.
-    fn still_waits(&self, request: &PreemptRequest) -> bool {
-        let view = self.host.view.snapshot();
-        let pod = view.pods().get(&request.pod).filter(|it| it.meta.uid == request.uid);
-        pod.is_some_and(|it| it.node.is_none() && it.is_active())
     }
 
     fn wake_at(&mut self, at: Option<Duration>, ctx: &mut Context<Self>) {
@@ -349,12 +338,12 @@ impl SchedulerActor {
             self.host.system.note(request.pod.to_string(), text);
         }
         if let Some(told) = self.scheduler.bind_ended(request, outcome) {
-            self.tell(told, began);
+            self.tell(told, &BTreeMap::new(), began);
         }
         self.step(ctx);
     }
 
-    fn tell(&mut self, told: Told, began: Duration) {
+    fn tell(&mut self, told: Told, twins: &BTreeMap<Key, Vec<(Key, Uid)>>, began: Duration) {
         match told {
             Told::Bound { pod, node, .. } => {
                 self.count(&pod, Tried::Scheduled, began);
@@ -363,15 +352,21 @@ impl SchedulerActor {
                 self.say(&Note::new(&pod, Severity::Normal, "Scheduled", message));
             }
             Told::Unschedulable { pod, uid, refusals, nominated } => {
-                self.count(&pod, Tried::Unschedulable, began);
-                if refusals.preemption.is_some() {
-                    self.host.figures.preempted(0);
+                let (message, by_node) = (refusals.to_string(), refusals.told());
+                let twins = twins.get(&pod).into_iter().flatten().cloned();
+                for (pod, uid) in [(pod.clone(), uid)].into_iter().chain(twins) {
+                    self.count(&pod, Tried::Unschedulable, began);
+                    if refusals.preemption.is_some() {
+                        self.host.figures.preempted(0);
+                    }
+                    let note = Note::new(&pod, Severity::Warning, "FailedScheduling", &message);
+                    self.note(&note);
+                    // Which node refused it and why, for `kactor why`: the message only counts.
+                    if !by_node.is_empty() {
+                        self.host.system.note(pod.to_string(), by_node.clone());
+                    }
+                    self.refusals.put(pod, Refused { uid, note, nominated: nominated.clone() });
                 }
-                let note =
-                    Note::new(&pod, Severity::Warning, "FailedScheduling", refusals.to_string());
-                self.note(&note);
-                self.note_nodes(&pod, &refusals);
-                self.refusals.put(pod, Refused { uid, note, nominated });
             }
         }
     }
@@ -421,14 +416,6 @@ impl SchedulerActor {
     /// How the best nodes compared, for `kactor why`.
     fn note_scores(&self, compared: &Compared) {
         self.host.system.note(compared.pod.to_string(), compared.to_string());
-    }
-
-    /// Which node refused it and why, for `kactor why`: the message only counts.
-    fn note_nodes(&self, pod: &Key, refusals: &Refusals) {
-        let told = refusals.told();
-        if !told.is_empty() {
-            self.host.system.note(pod.to_string(), told);
-        }
     }
 
     /// `PodScheduled` is false for this reason, and the Pod waits for this node; nothing if its status says so already, or it has a node by now.

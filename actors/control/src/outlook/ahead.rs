@@ -246,7 +246,9 @@ impl Ahead {
     fn note_refusals(&mut self, step: Step) {
         for told in step.told {
             if let Told::Unschedulable { pod, refusals, .. } = told {
-                self.refused.insert(pod, refusals.to_string());
+                let twins = step.twins.get(&pod).into_iter().flatten().map(|it| it.0.clone());
+                let why = refusals.to_string();
+                self.refused.extend(twins.chain([pod]).map(|it| (it, why.clone())));
             }
         }
         for request in step.preemptions {

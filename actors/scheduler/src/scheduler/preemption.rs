@@ -26,6 +26,14 @@ pub struct PreemptRequest {
     pub displaced: Vec<(Key, Uid)>,
 }
 
+impl PreemptRequest {
+    /// Nobody has to go for a Pod that went, or got a node, before its turn came.
+    pub(crate) fn is_wanted(&self, view: &ClusterView) -> bool {
+        let pod = view.pods().get(&self.pod).filter(|it| it.meta.uid == self.uid);
+        pod.is_some_and(|it| it.node.is_none() && it.is_active())
+    }
+}
+
 impl Scheduler {
     /// No node would do: looks for one where others make room.
     pub(super) fn make_room(

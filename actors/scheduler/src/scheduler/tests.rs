@@ -8,6 +8,7 @@ use super::*;
 
 mod explain;
 mod preemption;
+mod twins;
 
 struct Play {
     world: World,

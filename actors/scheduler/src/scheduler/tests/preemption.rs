@@ -115,3 +115,17 @@ pod/y cpu=1 node=b
 pod/p cpu=1 .spec.priority=5 .status.nominatedNodeName=a"#;
     assert_eq!(decided(cluster), "b: y");
 }
+
+#[test]
+fn nobody_goes_for_a_pod_that_went_or_got_a_node_meanwhile() {
+    let ends: [fn(&mut Play); 2] =
+        [|it| it.delete("pod/high"), |it| it.line("pod/high cpu=2 .spec.priority=9 node=b")];
+    for end in ends {
+        let mut play =
+            Play::new("node/a cpu=2\npod/low cpu=2 node=a\npod/high cpu=2 .spec.priority=9");
+        let request = play.step().preemptions.remove(0);
+        assert!(request.is_wanted(play.world.view()));
+        end(&mut play);
+        assert!(!request.is_wanted(play.world.view()));
+    }
+}
