@@ -56,6 +56,7 @@ pub const READY: &[(&str, &str)] = &[
     ("restored", include_str!("../scenarios/restored.yaml")),
     ("clocks", include_str!("../scenarios/clocks.yaml")),
     ("behind", include_str!("../scenarios/behind.yaml")),
+    ("ends", include_str!("../scenarios/ends.yaml")),
     ("chaos", include_str!("../scenarios/chaos.yaml")),
     ("etcd-13766", include_str!("../scenarios/etcd-13766.yaml")),
     ("etcd-14370", include_str!("../scenarios/etcd-14370.yaml")),

@@ -54,6 +54,7 @@ scenarios! {
     restored = "restored",
     clocks = "clocks",
     behind = "behind",
+    ends = "ends",
     chaos = "chaos",
     etcd_13766 = "etcd-13766",
     etcd_14370 = "etcd-14370",

@@ -1,0 +1,14 @@
+# Control hosts end in the middle of a write to their disk, or have no room for it: each comes back, and all that was acknowledged is there.
+name: ends
+hosts: 3+0
+faults:
+  - at 1s crash c1 at any write for 3s
+  - at 1s write 30 objects of 2kB
+  - at 4s fill disk of c2 for 2s
+  - at 4s kill c3 at any write for 3s
+  - at 4s write 30 objects of 2kB
+  - at 8s crash c1 at any write for 3s
+  - at 8s crash c2 at any write for 3s
+  - at 8s crash c3 at any write for 3s
+  - at 8s write 30 objects of 2kB
+lasts: 12s
