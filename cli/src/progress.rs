@@ -20,7 +20,9 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(env: &Env) -> Self {
-        let is_terminal = std::io::stderr().is_terminal();
+        // A dumb one, such as a serial console or an editor's, would keep every line.
+        let is_dumb = std::env::var_os("TERM").is_some_and(|it| it == "dumb");
+        let is_terminal = std::io::stderr().is_terminal() && !is_dumb;
         let begun = env.monotonic();
         Self { env: env.clone(), begun, is_terminal, shown: false, shown_at: begun }
     }
