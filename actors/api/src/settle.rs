@@ -53,6 +53,9 @@ impl Writing<'_> {
         writes::refuse(self.kind, object, &self.faults(object, old))?;
         if self.sub.is_none() {
             told.extend(writes::warnings(self.kind, object, old).into());
+            if let Some(put_findings) = self.kind.strategy.put_findings {
+                put_findings(object, old, &self.api.kinds());
+            }
         }
         let (api, request, rights) = (self.api, self.request, &self.memory.rights);
         let checked = rights.work((api, request.deadline), &mut told, |told| {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kactor_cel::Type;
 use kactor_protocol::Timestamp;
 use kactor_schema::{FieldProblem, Schema};
 use serde_json::{Value, json};
@@ -74,6 +75,11 @@ impl Custom {
             errors.extend(not_a_count(new, &paths.status_replicas));
         }
         errors
+    }
+
+    /// The type that expressions see of an object.
+    pub(crate) fn declared(&self, name: &str) -> Type {
+        self.structural.declared(name)
     }
 
     pub fn columns(&self) -> &[Column] {

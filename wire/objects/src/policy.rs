@@ -4,7 +4,9 @@
 //! running it are the same code. Which requests a policy is about is kactor-api's business.
 
 mod composition;
+mod kind_types;
 mod mutating;
+pub(crate) mod type_check;
 mod validating;
 
 pub(crate) use composition::{Composition, Wanted};

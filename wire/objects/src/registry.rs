@@ -281,6 +281,8 @@ pub struct Strategy {
     pub validate_update: fn(new: &Value, old: &Value) -> Vec<FieldError>,
     /// What is taken but will not do what it looks like. `old` is none for a create.
     pub warnings: fn(new: &Value, old: Option<&Value>) -> Vec<String>,
+    /// Writes into a valid object what follows from the kinds that are served. `old` is none for a create.
+    pub put_findings: Option<PutFindings>,
     /// What is wrong with a name; empty when it is right.
     pub name: fn(&str) -> Vec<String>,
     /// The grace period of a delete, given the one asked for. `None`: the kind is deleted at once.
@@ -288,6 +290,8 @@ pub struct Strategy {
     pub put_of_absent: PutOfAbsent,
     pub put_without_revision: PutWithoutRevision,
 }
+
+pub type PutFindings = fn(new: &mut Value, old: Option<&Value>, kinds: &Registry);
 
 impl Strategy {
     /// No defaults, no rules of its own, DNS-1123 subdomain names.
@@ -300,6 +304,7 @@ impl Strategy {
         validate_create: |_| Vec::new(),
         validate_update: |_, _| Vec::new(),
         warnings: |_, _| Vec::new(),
+        put_findings: None,
         name: crate::names::dns1123_subdomain,
         grace_period_seconds: None,
         put_of_absent: PutOfAbsent::Refuse,

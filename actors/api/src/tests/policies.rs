@@ -3,6 +3,7 @@
 use kactor_objects::status::Reason;
 use serde_json::{Value, json};
 
+use super::custom::{define, widgets};
 use super::world::{World, config_map, deployment};
 use crate::{Operation, User};
 
@@ -380,4 +381,35 @@ async fn who_writes_a_policy_may_read_its_parameters() {
             "ValidatingAdmissionPolicyBinding.admissionregistration.k8s.io \"b\" is invalid: spec.paramRef: Forbidden: {jane_is} does not have \"list\" permission on the object referenced by paramRef"
         )
     );
+}
+
+#[tokio::test]
+async fn the_status_of_a_policy_tells_what_does_not_fit_its_kinds() {
+    let world = World::new().await;
+    define(&world, &widgets()).await;
+    let mut widgets = about("example.com", "widgets");
+    widgets["resourceRules"][0]["apiVersions"] = json!(["v1"]);
+    let spec = json!({
+        "matchConstraints": widgets,
+        "paramKind": {"apiVersion": "example.com/v1beta1", "kind": "Widget"},
+        "validations": [
+            {"expression": "object.metadata.labels.color == params.spec.color"},
+            {"expression": "object.spec.size < params.spec.wheels"},
+        ],
+    });
+    let path = "validatingadmissionpolicies/p";
+    let mut policy =
+        world.create("validatingadmissionpolicies", with("p", [&spec, &json!({})])).await.unwrap();
+    let warning = "example.com/v1, Kind=Widget: ERROR: <input>:1:31: undefined field 'wheels'\n \
+        | object.spec.size < params.spec.wheels\n | ..............................^\n";
+    let found = json!([{"fieldRef": "spec.validations[1].expression", "warning": warning}]);
+    assert_eq!(policy["status"]["typeChecking"]["expressionWarnings"], found);
+
+    policy["metadata"]["labels"] = json!({"a": "b"});
+    let mut policy = world.update(path, policy).await.unwrap();
+    assert_eq!(policy["status"]["typeChecking"]["expressionWarnings"], found);
+    policy["spec"]["validations"][1]["expression"] = json!("object.spec.size < params.spec.size");
+    world.update(path, policy).await.unwrap();
+    let status = json!({"observedGeneration": 2, "typeChecking": {}});
+    assert_eq!(world.get(path).await.unwrap()["status"], status);
 }

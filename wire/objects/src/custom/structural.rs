@@ -24,6 +24,7 @@ mod validate;
 
 use std::collections::BTreeMap;
 
+use kactor_cel::Type;
 use kactor_schema::{FieldProblem, ListType, Schema};
 use serde_json::Value;
 
@@ -77,6 +78,11 @@ impl Structural {
             errors.extend(rules::validate(&self.root, new, old, &start));
         }
         errors
+    }
+
+    /// The type that expressions see of an object.
+    pub(crate) fn declared(&self, name: &str) -> Type {
+        rules::declared(&self.root, name)
     }
 
     /// The field table for managedFields and server-side apply.

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use super::webhook_configuration::GROUP;
 use crate::labels::Selector;
 use crate::meta;
-use crate::registry::{Kind, PutWithoutRevision, Scope, Storage, Strategy, Subresource};
+use crate::policy::type_check;
+use crate::registry::{Kind, PutWithoutRevision, Registry, Scope, Storage, Strategy, Subresource};
 use crate::table::{self, Column, Printer};
 use crate::tree;
 use crate::writes;
@@ -41,16 +42,13 @@ pub(crate) const KINDS: &[Kind] = &[
             prepare_create: |policy| {
                 writes::reset_status(policy);
                 meta::put_generation(policy, 1);
-                note_check(policy);
             },
             prepare_update: |new, old| {
                 tree::copy(new, old, "status");
                 prepare_update(new, old);
-                if meta::generation(new) != meta::generation(old) {
-                    note_check(new);
-                }
             },
             validate: policy::validating,
+            put_findings: Some(check_types),
             ..STRATEGY
         },
         printer: Printer {
@@ -177,12 +175,18 @@ fn prepare_update(new: &mut Value, old: &Value) {
     writes::bump_generation(new, old, changed);
 }
 
-/// Clients wait until the types of a policy's expressions are checked. What is checked of them is checked as it is written,
-/// and refused there, so no warning is left to tell.
-fn note_check(policy: &mut Value) {
+/// Once for each generation, as Kubernetes' controller does it; but within the write, so nobody waits for it.
+fn check_types(policy: &mut Value, old: Option<&Value>, kinds: &Registry) {
     let generation = meta::generation(policy);
+    if old.is_some_and(|it| meta::generation(it) == generation) {
+        return;
+    }
+    let warnings = type_check::warnings(tree::at(policy, "spec"), kinds);
     tree::put(policy, "status.observedGeneration", generation);
     tree::put(policy, "status.typeChecking", json!({}));
+    if !warnings.is_empty() {
+        tree::put(policy, "status.typeChecking.expressionWarnings", warnings);
+    }
 }
 
 fn default_policy(policy: &mut Value) {

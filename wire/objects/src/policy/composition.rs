@@ -182,12 +182,12 @@ impl Wanted {
 }
 
 /// Each variable is declared by its whole path, so what stands above them has no fields: others are undefined there.
-fn with_variables(named: Declaration) -> Declaration {
+pub(super) fn with_variables(named: Declaration) -> Declaration {
     let (name, fields) = ("kubernetes.variables".to_owned(), BTreeMap::new());
     named.variable("variables", Type::Object { name, fields })
 }
 
-fn path(name: &str) -> String {
+pub(super) fn path(name: &str) -> String {
     format!("variables.{name}")
 }
 

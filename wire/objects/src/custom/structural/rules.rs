@@ -330,6 +330,11 @@ struct Declared {
     bytes_min: u64,
 }
 
+/// The type of a whole object; anything where its schema does not say.
+pub(super) fn declared(root: &Node, name: &str) -> Type {
+    declare(root, name).map_or(Type::Dyn, |it| it.kind)
+}
+
 /// None for what expressions cannot name: values without a type. `name` tells one object type from another.
 fn declare(node: &Node, name: &str) -> Option<Declared> {
     let limits = node.limits.as_deref();
