@@ -9,6 +9,7 @@ pub mod admission;
 pub mod ages;
 pub mod cron;
 pub mod custom;
+pub mod device_selector;
 pub mod field_error;
 pub mod fields;
 pub mod fuzz;

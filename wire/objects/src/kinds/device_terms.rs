@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::csi_driver;
 use super::pod_template::canonicalize_quantities;
+use crate::device_selector;
 use crate::field_error::{FieldError, Path};
 use crate::names;
 use crate::tree;
@@ -14,7 +15,6 @@ use crate::tree;
 const TERMS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
 const TOLERATIONS_MAX: usize = 16;
-const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
 
 /// What requests get when they leave it out; `devices` is a claim's `spec.devices`.
 pub(super) fn default_requests(devices: &mut Value) {
@@ -58,10 +58,8 @@ pub(super) fn validate_selectors(of: &Value, path: &Path) -> Vec<FieldError> {
         let expression = tree::text(it, "cel.expression");
         if tree::at(it, "cel").is_null() {
             errors.push(FieldError::required(path, ""));
-        } else if expression.is_empty() {
-            errors.push(FieldError::required(path.child("expression"), ""));
-        } else if expression.len() > EXPRESSION_BYTES_MAX {
-            errors.push(FieldError::too_long(path.child("expression"), EXPRESSION_BYTES_MAX));
+        } else {
+            errors.extend(device_selector::validate(expression, path.child("expression")));
         }
     }
     errors

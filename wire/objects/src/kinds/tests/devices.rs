@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{cells, faults, kind, report};
+use super::{cells, change, faults, kind, report};
 
 #[test]
 fn classes_and_slices() {
@@ -84,4 +84,28 @@ fn claims() {
         status.reservedFor: Forbidden: new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set
     "#]]
     .assert_eq(&out);
+}
+
+#[test]
+fn a_selector_is_refused_where_it_is_written_and_holds_up_nothing_once_stored() {
+    let selectors = |text: &str| json!([{"cel": {"expression": text}}]);
+    let wish = json!({"name": "w", "deviceClassName": "c", "selectors": selectors("1")});
+    let claim =
+        json!({"spec": {"devices": {"requests": [{"name": "r", "firstAvailable": [wish]}]}}});
+    let class = json!({"spec": {"selectors": selectors("1")}});
+    let why = r#"selectors[0].cel.expression: Invalid value: "1": must evaluate to bool or the unknown type, not int"#;
+    for (resource, object, path) in [
+        ("deviceclasses", &class, "spec"),
+        ("resourceclaims", &claim, "spec.devices.requests[0].firstAvailable[0]"),
+        (
+            "resourceclaimtemplates",
+            &json!({"spec": claim}),
+            "spec.spec.devices.requests[0].firstAvailable[0]",
+        ),
+    ] {
+        assert_eq!(faults(resource, object.clone()), format!("{path}.{why}\n"));
+        assert!(!change(resource, object, object).contains("selectors"), "{resource}");
+    }
+    let other = json!({"spec": {"selectors": selectors("2")}});
+    assert!(change("deviceclasses", &class, &other).contains("must evaluate to bool"));
 }
