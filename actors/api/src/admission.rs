@@ -35,6 +35,7 @@ mod default_toleration_seconds;
 mod device_admin_access;
 mod limit_ranger;
 mod node_restriction;
+mod node_taint;
 mod pod_security;
 mod pods;
 mod policy_params;
@@ -72,6 +73,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &limit_ranger::LimitRanger,
     &pods::PodSurroundings,
     &node_restriction::NodeRestriction,
+    &node_taint::TaintNodesByCondition,
     &pod_security::PodSecurity,
     &priority::Priority,
     &default_toleration_seconds::DefaultTolerationSeconds,

@@ -416,6 +416,18 @@ fn a_node_gets_its_range_of_addresses() {
     });
 }
 
+#[test]
+fn a_node_that_is_made_ready_loses_the_taint_that_it_is_born_with() {
+    block_on(async |world| {
+        world.start_all();
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        world.create("nodes", json!({"metadata": {"name": "a"}, "status": status})).await;
+        world
+            .until("nodes//a", |it| it.as_ref().is_ok_and(|it| it["spec"]["taints"].is_null()))
+            .await;
+    });
+}
+
 /// Gives each ConfigMap that has a label `wanted` an annotation; panics over the one named `bad`.
 struct Touchy;
 

@@ -78,3 +78,21 @@ async fn nobody_but_a_node_makes_pods_that_stand_for_its_files() {
         assert_eq!(patched.err().map(|it| it.code), code, "{name} {annotations}");
     }
 }
+
+#[tokio::test]
+async fn a_node_is_born_not_ready_once() {
+    let world = World::new().await;
+    let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
+    let own = json!({"key": "own", "effect": "NoSchedule"});
+    for (name, given, expected) in [
+        ("a", json!([]), json!([not_ready])),
+        ("b", json!([own]), json!([own, not_ready])),
+        ("c", json!([not_ready, own]), json!([not_ready, own])),
+    ] {
+        let node = json!({"metadata": {"name": name}, "spec": {"taints": given}});
+        let made = world.as_user(&User::node(name), Operation::Create, "nodes", Some(node)).await;
+        assert_eq!(made.unwrap()["spec"]["taints"], expected);
+    }
+    let freed = world.patch("nodes/a", PatchType::Merge, json!({"spec": {"taints": null}})).await;
+    assert_eq!(freed.unwrap()["spec"]["taints"], Value::Null);
+}
