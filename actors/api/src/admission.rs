@@ -36,6 +36,7 @@ mod device_admin_access;
 mod limit_ranger;
 mod node_restriction;
 mod node_taint;
+mod pod_resize;
 mod pod_security;
 mod pods;
 mod policy_params;
@@ -86,6 +87,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &certificate_subject_restriction::CertificateSubjectRestriction,
     &default_ingress_class::DefaultIngressClass,
     &topology::PodTopology,
+    &pod_resize::PodResizeValidator,
     &token_secret::TokenSecret,
     &policy_params::PolicyParams,
     &device_admin_access::DeviceAdminAccess,

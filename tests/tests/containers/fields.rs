@@ -50,9 +50,8 @@ fn containers_share_what_their_pod_may_use() {
     it["metadata"]["resourceVersion"] = "".into();
     let namespace = it["metadata"]["namespace"].as_str().unwrap();
     let path = format!("/api/v1/namespaces/{namespace}/pods/modest/resize");
-    kubectl.ok_with(&["replace", "--raw", &path, "-f", "-"], &it.to_string());
-    let pending = ".status.conditions[?(@.type==\"PodResizePending\")].reason";
-    reaches(&kubectl, "modest", pending, |it| it == "Infeasible");
+    let said = kubectl.refused_with(&["replace", "--raw", &path, "-f", "-"], &it.to_string());
+    assert!(said.contains("enough allocatable resources: cpu, requested: 5000000"), "{said}");
     let has = ".status.containerStatuses[0].allocatedResources.cpu";
     assert_eq!(kubectl.field("pod/modest", has), "10m");
 }

@@ -358,3 +358,42 @@ async fn certificates_are_approved_and_signed_by_those_who_may_for_their_signer(
         assert!(approved["status"]["conditions"][0][time].is_string(), "{time}");
     }
 }
+
+#[tokio::test]
+async fn a_pod_is_resized_within_what_its_node_has() {
+    let world = World::new().await;
+    let containers = |cpu: &str, memory: &str| {
+        let resources = json!({"requests": {"cpu": cpu, "memory": memory}});
+        json!([{"name": "main", "image": "busybox", "resources": resources}])
+    };
+    for (name, system) in [("small", "linux"), ("other", "windows")] {
+        let node = json!({
+            "metadata": {"name": name, "labels": {"kubernetes.io/os": system}},
+            "status": {"allocatable": {"cpu": "2", "memory": "1Ki"}},
+        });
+        world.create("nodes", node).await.unwrap();
+    }
+    for (name, node) in [("a", "small"), ("b", "other"), ("c", "gone"), ("d", "")] {
+        let spec = json!({"nodeName": node, "containers": containers("1", "1")});
+        world.create("pods", pod_with(name, spec)).await.unwrap();
+    }
+    let resize = async |name: &str, cpu: &str, memory: &str| {
+        let patch = json!({"spec": {"containers": containers(cpu, memory)}});
+        world.patch(&format!("pods/{name}/resize"), PatchType::Merge, patch).await
+    };
+    resize("a", "2", "1Ki").await.unwrap();
+    let refused = resize("a", "3", "2Ki").await;
+    assert!(format!("{refused:?}").contains("NodeCapacity"), "{refused:?}");
+    assert_eq!(
+        why(refused),
+        "node didn't have enough allocatable resources: cpu, requested: 3000, allocatable: 2000; \
+         memory, requested: 2048, allocatable: 1024"
+    );
+    assert_eq!(
+        why(resize("b", "2", "1").await),
+        r#"pod resize is only supported on linux nodes, node "other" is "windows""#
+    );
+    assert_eq!(why(resize("c", "2", "1").await), r#"node "gone" not found"#);
+    resize("c", "1", "1").await.expect("nothing changes");
+    resize("d", "9", "1").await.expect("it has no node yet");
+}
