@@ -5,6 +5,7 @@
 
 pub mod api_services;
 pub mod attach_detach;
+pub mod attributes_class_protection;
 pub mod certificate_requests;
 pub mod claim_protection;
 pub mod cluster_dns;

@@ -51,6 +51,7 @@ const UPDATED: &[(&str, Option<&str>)] = &[
     ("replicationcontrollers", Some("status")),
     ("statefulsets", Some("status")),
     ("resourcequotas", Some("status")),
+    ("volumeattributesclasses", None),
 ];
 
 /// Who sends.

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::api_services::ApiServiceController;
 use crate::attach_detach::AttachDetach;
+use crate::attributes_class_protection::AttributesClassProtection;
 use crate::certificate_requests::{CertificateController, Sign};
 use crate::claim_protection::ClaimProtection;
 use crate::cluster_dns::ClusterDns;
@@ -131,6 +132,7 @@ pub fn start_all(
     start(&host, "controller/folder-provisioner", FolderProvisioner)?;
     start(&host, "controller/pvc-protection", ClaimProtection)?;
     start(&host, "controller/pv-protection", VolumeProtection)?;
+    start(&host, "controller/vac-protection", AttributesClassProtection)?;
     start(&host, "controller/ephemeral-volume", EphemeralVolumes)?;
     start(&host, "controller/attach-detach", AttachDetach)?;
     start(&host, "controller/endpointslice", EndpointSliceController)?;
@@ -261,6 +263,7 @@ pub const NAMES: &[&str] = &[
     FolderProvisioner::NAME,
     ClaimProtection::NAME,
     VolumeProtection::NAME,
+    AttributesClassProtection::NAME,
     EphemeralVolumes::NAME,
     AttachDetach::NAME,
     PodAutoscalerController::NAME,

@@ -19,6 +19,10 @@ pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Named the class before there was `storageClassName`, and still counts.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+const HELD_ATTRIBUTES_CLASSES: [&str; 2] = [
+    "/status/currentVolumeAttributesClassName",
+    "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistentVolumeClaim {
@@ -41,6 +45,8 @@ pub struct PersistentVolumeClaim {
     pub phase: String,
     /// What its status says of who may mount the volume.
     pub held_modes: Vec<String>,
+    /// The classes of attributes that its status says the volume has, or is being given.
+    pub held_attributes_classes: Vec<String>,
 }
 
 impl PersistentVolumeClaim {
@@ -65,6 +71,10 @@ impl PersistentVolumeClaim {
                 .any(|it| json::find(body, it).is_some_and(Value::is_object)),
             phase: json::text(body, "/status/phase").to_owned(),
             held_modes: json::texts(body, "/status/accessModes"),
+            held_attributes_classes: HELD_ATTRIBUTES_CLASSES
+                .iter()
+                .filter_map(|it| json::opt_text(body, it).map(str::to_owned))
+                .collect(),
             meta,
         }
     }

@@ -87,3 +87,19 @@ async fn a_node_says_how_large_the_file_systems_of_its_pods_are() {
     let answer = say("n1", grown).await.unwrap();
     assert_eq!(answer["status"]["capacity"]["storage"], "2Gi");
 }
+
+#[tokio::test]
+async fn a_class_of_attributes_waits_for_its_controller_when_it_is_deleted() {
+    let world = World::new().await;
+    let class = json!({"metadata": {"name": "fast"}, "driverName": "d", "parameters": {"a": "b"}});
+    world.create("volumeattributesclasses", class).await.unwrap();
+    let path = "volumeattributesclasses/fast";
+    world.delete(path, json!({})).await.unwrap();
+    let mut class = world.get(path).await.unwrap();
+    assert_eq!(class["metadata"]["finalizers"], json!(["kubernetes.io/vac-protection"]));
+    class["metadata"]["finalizers"] = json!([]);
+    let account = "system:serviceaccount:kube-system:volumeattributesclass-protection-controller";
+    let controller = User::authenticated(account, &[]);
+    world.as_user(&controller, Operation::Update, path, Some(class)).await.unwrap();
+    assert_eq!(world.get(path).await.unwrap_err().code, 404);
+}

@@ -190,7 +190,7 @@ fn resource(name: &str) -> Resource {
         }
         "priorityclasses" => ("scheduling.k8s.io", name, false),
         "runtimeclasses" => ("node.k8s.io", name, false),
-        "storageclasses" => ("storage.k8s.io", name, false),
+        "storageclasses" | "volumeattributesclasses" => ("storage.k8s.io", name, false),
         "tokenreviews" | "selfsubjectreviews" => ("authentication.k8s.io", name, false),
         "namespaces" | "nodes" => ("", name, false),
         "persistentvolumes" => ("", name, false),
