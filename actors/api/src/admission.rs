@@ -44,6 +44,7 @@ mod priority;
 mod resource_quota;
 mod runtime_class;
 mod storage_in_use_protection;
+mod tls_secret;
 mod token_audience;
 mod token_secret;
 mod topology;
@@ -88,6 +89,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &default_ingress_class::DefaultIngressClass,
     &topology::PodTopology,
     &pod_resize::PodResizeValidator,
+    &tls_secret::TlsSecret,
     &token_secret::TokenSecret,
     &policy_params::PolicyParams,
     &device_admin_access::DeviceAdminAccess,

@@ -397,3 +397,17 @@ async fn a_pod_is_resized_within_what_its_node_has() {
     resize("c", "1", "1").await.expect("nothing changes");
     resize("d", "9", "1").await.expect("it has no node yet");
 }
+
+#[tokio::test]
+async fn a_tls_secret_without_a_pair_is_taken_with_a_warning() {
+    let world = World::new().await;
+    let warning = "tls: failed to find any PEM data in certificate input";
+    for (name, kind, expected) in [("a", "kubernetes.io/tls", &[warning][..]), ("b", "Opaque", &[])]
+    {
+        let data = json!({"tls.crt": "x", "tls.key": "y"});
+        let secret = json!({"metadata": {"name": name}, "type": kind, "stringData": data});
+        let request =
+            world.request(&User::api(), Operation::Create, world.resource("secrets"), Some(secret));
+        assert_eq!(world.api.handle(request).await.unwrap().warnings, expected);
+    }
+}
