@@ -51,7 +51,9 @@ impl Writing<'_> {
         let occasion = self.occasion(life.operation());
         self.ask_mutating(&occasion, object, life, &mut told).await?;
         writes::refuse(self.kind, object, &self.faults(object, old))?;
-        if self.sub.is_none() {
+        if let Some(sub) = self.sub {
+            told.extend(writes::subresource_warnings(self.kind, sub.name, object).into());
+        } else {
             told.extend(writes::warnings(self.kind, object, old).into());
             if let Some(put_findings) = self.kind.strategy.put_findings {
                 put_findings(object, old, &self.api.kinds());

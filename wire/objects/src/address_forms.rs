@@ -5,7 +5,10 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use serde_json::Value;
+
 use crate::field_error::{Path, quote};
+use crate::tree;
 
 pub(crate) fn of_ip(path: &Path, text: &str) -> Option<String> {
     let IpAddr::V6(ip) = text.parse().ok()? else { return None };
@@ -18,6 +21,17 @@ pub(crate) fn of_ip(path: &Path, text: &str) -> Option<String> {
         let (given, better) = (quote(text), quote(&canonical));
         format!("{path}: IPv6 address {given} should be in RFC 5952 canonical format ({better})")
     })
+}
+
+/// Of the `ip` of each element in these lists of an object.
+pub(crate) fn of_ips_in(object: &Value, lists: &[&str]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for list in lists {
+        for (at, it) in tree::list(object, list).iter().enumerate() {
+            warnings.extend(of_ip(&Path::new(list).index(at).child("ip"), tree::text(it, "ip")));
+        }
+    }
+    warnings
 }
 
 pub(crate) fn of_cidr(path: &Path, text: &str) -> Option<String> {

@@ -281,6 +281,8 @@ pub struct Strategy {
     pub validate_update: fn(new: &Value, old: &Value) -> Vec<FieldError>,
     /// What is taken but will not do what it looks like. `old` is none for a create.
     pub warnings: fn(new: &Value, old: Option<&Value>) -> Vec<String>,
+    /// The same for a write of `status`.
+    pub status_warnings: fn(&Value) -> Vec<String>,
     /// Writes into a valid object what follows from the kinds that are served. `old` is none for a create.
     pub put_findings: Option<PutFindings>,
     /// What is wrong with a name; empty when it is right.
@@ -304,6 +306,7 @@ impl Strategy {
         validate_create: |_| Vec::new(),
         validate_update: |_, _| Vec::new(),
         warnings: |_, _| Vec::new(),
+        status_warnings: |_| Vec::new(),
         put_findings: None,
         name: crate::names::dns1123_subdomain,
         grace_period_seconds: None,

@@ -136,9 +136,14 @@ pub fn check_subresource(kind: &Kind, name: &str, new: &Value, old: &Value) -> V
     errors
 }
 
-/// What a client is told about an object that was taken: `old` is none for a create. Subresources warn of nothing.
+/// What a client is told about an object that was taken: `old` is none for a create.
 pub fn warnings(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     kind.warnings(new, old)
+}
+
+/// The same for a write through a subresource: only `status` warns.
+pub fn subresource_warnings(kind: &Kind, name: &str, new: &Value) -> Vec<String> {
+    if name == "status" { (kind.strategy.status_warnings)(new) } else { Vec::new() }
 }
 
 /// `Err` with the 422 unless `errors` is empty.

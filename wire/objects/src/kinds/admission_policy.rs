@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::webhook_configuration::GROUP;
+use super::webhook_configuration::{GROUP, warn_of_reserved_name};
 use crate::labels::Selector;
 use crate::meta;
 use crate::policy::type_check;
@@ -126,6 +126,7 @@ const PLAIN: Kind =
 const STRATEGY: Strategy = Strategy {
     prepare_create: |object| meta::put_generation(object, 1),
     prepare_update,
+    warnings: warn_of_reserved_name,
     put_without_revision: PutWithoutRevision::Refuse,
     ..Strategy::PLAIN
 };

@@ -30,6 +30,8 @@ const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 const UPDATE_SECONDS_MIN: i64 = 10;
 
+const TOKENS_IN_ATTRIBUTES: &str = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes";
+
 const STRATEGY: Strategy = Strategy {
     default: |driver| {
         let spec = tree::place(driver, "spec");
@@ -58,6 +60,15 @@ const STRATEGY: Strategy = Strategy {
         errors.extend(immutable("spec.attachRequired", "spec.attachedRequired"));
         errors.extend(immutable("spec.volumeLifecycleModes", "spec.volumeLifecycleModes"));
         errors
+    },
+    warnings: |new, old| {
+        let field = "spec.tokenRequests";
+        let asks = tree::list(new, field);
+        let asks_anew = !asks.is_empty() && old.is_none_or(|it| tree::list(it, field) != asks);
+        if !asks_anew || !tree::at(new, "spec.serviceAccountTokenInSecrets").is_null() {
+            return Vec::new();
+        }
+        vec![TOKENS_IN_ATTRIBUTES.to_owned()]
     },
     name: |name| names::dns1123_subdomain(&name.to_lowercase()),
     put_without_revision: PutWithoutRevision::Refuse,

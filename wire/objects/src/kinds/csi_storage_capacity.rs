@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::pod::warnings::node_labels;
 use crate::field_error::{FieldError, Path};
 use crate::labels;
 use crate::meta;
@@ -53,6 +54,9 @@ const STRATEGY: Strategy = Strategy {
             .iter()
             .filter_map(|it| meta::validate::immutable(new, old, it, &Path::new(it)))
             .collect()
+    },
+    warnings: |capacity, _| {
+        node_labels::of_selector(tree::at(capacity, "nodeTopology"), &Path::new("nodeTopology"))
     },
     put_without_revision: PutWithoutRevision::Refuse,
     ..Strategy::PLAIN

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::address_forms;
 use crate::field_error::{FieldError, Path};
 use crate::meta;
 use crate::names;
@@ -53,6 +54,7 @@ const STRATEGY: Strategy = Strategy {
             _ => Vec::new(),
         }
     },
+    status_warnings: |it| address_forms::of_ips_in(it, &["status.loadBalancer.ingress"]),
     warnings: |ingress, old| {
         let is_annotated = meta::annotation(ingress, CLASS_ANNOTATION).is_some();
         let has_class = !tree::at(ingress, "spec.ingressClassName").is_null();

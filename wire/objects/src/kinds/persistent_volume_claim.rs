@@ -50,15 +50,16 @@ const STRATEGY: Strategy = Strategy {
     },
     validate: |claim| validate_spec(tree::at(claim, "spec"), &Path::new("spec")),
     validate_update,
-    warnings: |claim, _| {
-        let (amounts, path) = (tree::at(claim, "spec.resources"), Path::new("spec.resources"));
-        ["requests", "limits"]
-            .iter()
-            .filter_map(|it| volume_modes::fraction(tree::at(amounts, it), &path.child(it)))
-            .collect()
-    },
+    warnings: |claim, _| warn_of_spec(tree::at(claim, "spec"), &Path::new("spec")),
     ..Strategy::PLAIN
 };
+
+pub(super) fn warn_of_spec(spec: &Value, path: &Path) -> Vec<String> {
+    ["resources.requests", "resources.limits"]
+        .iter()
+        .filter_map(|it| volume_modes::fraction(tree::at(spec, it), &path.child(it)))
+        .collect()
+}
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
     prepare: writes::only_status,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::address_forms;
 use crate::meta;
 use crate::quantity::{self, Quantity};
 use crate::registry::{Strategy, SubresourceStrategy};
@@ -34,6 +35,7 @@ pub const STRATEGY: Strategy = Strategy {
     validate_create: validate::new_pod,
     validate_update: update::validate,
     warnings: warnings::of_pod,
+    status_warnings: |pod| address_forms::of_ips_in(pod, &["status.podIPs", "status.hostIPs"]),
     grace_period_seconds: Some(grace_period_seconds),
     ..Strategy::PLAIN
 };

@@ -52,6 +52,7 @@ const STRATEGY: Strategy = Strategy {
     prepare_create: writes::reset_status,
     prepare_update: |new, old| tree::copy(new, old, "status"),
     validate,
+    warnings,
     validate_update: |new, old| {
         let scopes = |it| -> BTreeSet<&str> {
             tree::list(it, "spec.scopes").iter().filter_map(Value::as_str).collect()
@@ -96,6 +97,26 @@ const PRINTER: Printer = Printer {
         vec![json!(meta::name(quota)), amounts(false), amounts(true), table::age(quota, now)]
     },
 };
+
+/// A new quota that allows more requests than limits.
+fn warnings(quota: &Value, old: Option<&Value>) -> Vec<String> {
+    if old.is_some() {
+        return Vec::new();
+    }
+    let bound = |name: String| {
+        let amount = quantity::of_json(tree::at(quota, "spec.hard").get(&name)?).ok()?;
+        Some((name, amount))
+    };
+    let warning = |name: &str| {
+        let bare = || bound(name.to_owned()).filter(|_| matches!(name, "cpu" | "memory"));
+        let (requests, asked) = bound(format!("requests.{name}")).or_else(bare)?;
+        let (limits, limit) = bound(format!("limits.{name}"))?;
+        (asked > limit).then(|| {
+            format!("ResourceQuota {requests} ({asked}) should be less than {limits} ({limit})")
+        })
+    };
+    ["cpu", "memory", "storage", "ephemeral-storage"].into_iter().filter_map(warning).collect()
+}
 
 fn validate(quota: &Value) -> Vec<FieldError> {
     let path = Path::new("spec");

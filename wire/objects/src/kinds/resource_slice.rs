@@ -56,6 +56,14 @@ const STRATEGY: Strategy = Strategy {
         writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
     },
     validate,
+    warnings: |slice, _| {
+        let driver = tree::text(slice, "spec.driver");
+        if driver == driver.to_lowercase() {
+            return Vec::new();
+        }
+        let why = "contains uppercase characters";
+        vec![format!("spec.driver: driver names should be lowercase; {driver:?} {why}")]
+    },
     validate_update: |new, old| {
         ["spec.driver", "spec.nodeName", "spec.pool.name"]
             .iter()

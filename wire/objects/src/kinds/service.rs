@@ -5,6 +5,7 @@
 
 use serde_json::{Value, json};
 
+use crate::address_forms;
 use crate::meta;
 use crate::names;
 use crate::registry::{PutOfAbsent, Strategy, SubresourceStrategy};
@@ -41,6 +42,7 @@ pub const STRATEGY: Strategy = Strategy {
     validate: validate::service,
     validate_update: update::validate,
     warnings: warnings::of_service,
+    status_warnings: |it| address_forms::of_ips_in(it, &["status.loadBalancer.ingress"]),
     // Since 1.36 a name may begin with a digit.
     name: names::dns1123_label,
     put_of_absent: PutOfAbsent::Create,

@@ -254,6 +254,10 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = pod_template::template_warnings(new, old, "spec.template");
+    for (at, claim) in tree::list(new, "spec.volumeClaimTemplates").iter().enumerate() {
+        let path = Path::new("spec.volumeClaimTemplates").index(at).child("spec");
+        warnings.extend(persistent_volume_claim::warn_of_spec(tree::at(claim, "spec"), &path));
+    }
     if tree::integer(new, "spec.revisionHistoryLimit").is_some_and(|it| it < 0) {
         let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
         warnings.push(format!("spec.revisionHistoryLimit: {why}"));

@@ -14,6 +14,7 @@ mod pods;
 mod policies;
 mod requests;
 mod storage;
+mod warnings;
 mod workloads;
 
 fn kind(resource: &str) -> &'static Kind {

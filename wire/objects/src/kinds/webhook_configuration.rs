@@ -75,9 +75,21 @@ const STRATEGY: Strategy = Strategy {
         let changed = tree::at(new, "webhooks") != tree::at(old, "webhooks");
         writes::bump_generation(new, old, changed);
     },
+    warnings: warn_of_reserved_name,
     put_without_revision: PutWithoutRevision::Refuse,
     ..Strategy::PLAIN
 };
+
+/// For all kinds of this group: Kubernetes keeps such names for what its API server reads from files.
+pub(super) fn warn_of_reserved_name(object: &Value, _: Option<&Value>) -> Vec<String> {
+    const SUFFIX: &str = ".static.k8s.io";
+    if !meta::name(object).ends_with(SUFFIX) {
+        return Vec::new();
+    }
+    let why =
+        "are reserved for static manifest-based configurations and cannot be managed via the API";
+    vec![format!("metadata.name: names ending with {SUFFIX:?} {why}")]
+}
 
 const PRINTER: Printer = Printer {
     columns: &[

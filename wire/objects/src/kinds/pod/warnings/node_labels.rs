@@ -37,6 +37,18 @@ pub(crate) fn of_key(key: &str, path: &Path) -> Option<String> {
     replaced(key).map(|why| format!("{path}: {key} is {why}"))
 }
 
+/// A label selector over nodes.
+pub(crate) fn of_selector(selector: &Value, path: &Path) -> Vec<String> {
+    let terms = tree::list(selector, "matchExpressions").iter().enumerate();
+    let of_terms = terms.filter_map(|(at, it)| {
+        of_key(tree::text(it, "key"), &path.child("matchExpressions").index(at).child("key"))
+    });
+    let of_labels = tree::entries(selector, "matchLabels").filter_map(|(key, _)| {
+        Some(format!("{}: {}", path.child("matchLabels").child(key), replaced(key)?))
+    });
+    of_terms.chain(of_labels).collect()
+}
+
 /// The node selector and node affinities of a pod spec.
 pub(crate) fn of_spec(spec: &Value, path: &Path) -> Vec<String> {
     let selector = tree::entries(spec, "nodeSelector");

@@ -1,0 +1,73 @@
+//! What is taken with a warning, and what is taken without one.
+
+use serde_json::json;
+
+use super::kind;
+use crate::writes;
+
+#[test]
+fn new_objects_are_warned_of() {
+    let tokens = json!([{"audience": "a"}]);
+    let old_label = "beta.kubernetes.io/os";
+    let fraction = json!({"spec": {"resources": {"requests": {"storage": "1500m"}}}});
+    let hard = |hard| json!({"spec": {"hard": hard}});
+    let mut out = String::new();
+    for (resource, object) in [
+        ("mutatingwebhookconfigurations", json!({"metadata": {"name": "a.static.k8s.io"}})),
+        ("validatingadmissionpolicybindings", json!({"metadata": {"name": "a.static.k8s.io"}})),
+        ("validatingadmissionpolicies", json!({"metadata": {"name": "static.k8s.io"}})),
+        ("resourcequotas", hard(json!({"cpu": "2", "limits.cpu": "1"}))),
+        ("resourcequotas", hard(json!({"cpu": "2", "requests.cpu": "1", "limits.cpu": "1"}))),
+        ("resourcequotas", hard(json!({"requests.memory": "2Gi", "limits.memory": "1Gi"}))),
+        ("csidrivers", json!({"spec": {"tokenRequests": tokens}})),
+        (
+            "csidrivers",
+            json!({"spec": {"tokenRequests": tokens, "serviceAccountTokenInSecrets": false}}),
+        ),
+        (
+            "csistoragecapacities",
+            json!({"nodeTopology": {
+            "matchLabels": {old_label: "linux", "a": "b"}, "matchExpressions": [{"key": old_label}]}}),
+        ),
+        ("resourceslices", json!({"spec": {"driver": "GPU.example.com"}})),
+        ("resourceslices", json!({"spec": {"driver": "gpu.example.com"}})),
+        ("statefulsets", json!({"spec": {"volumeClaimTemplates": [fraction]}})),
+    ] {
+        for it in writes::warnings(kind(resource), &object, None) {
+            out += &format!("{resource}: {it}\n");
+        }
+        if matches!(resource, "resourcequotas" | "csidrivers") {
+            assert!(writes::warnings(kind(resource), &object, Some(&object)).is_empty());
+        }
+    }
+    expect_test::expect![[r#"
+        mutatingwebhookconfigurations: metadata.name: names ending with ".static.k8s.io" are reserved for static manifest-based configurations and cannot be managed via the API
+        validatingadmissionpolicybindings: metadata.name: names ending with ".static.k8s.io" are reserved for static manifest-based configurations and cannot be managed via the API
+        resourcequotas: ResourceQuota cpu (2) should be less than limits.cpu (1)
+        resourcequotas: ResourceQuota requests.memory (2Gi) should be less than limits.memory (1Gi)
+        csidrivers: spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes
+        csistoragecapacities: nodeTopology.matchExpressions[0].key: beta.kubernetes.io/os is deprecated since v1.14; use "kubernetes.io/os" instead
+        csistoragecapacities: nodeTopology.matchLabels.beta.kubernetes.io/os: deprecated since v1.14; use "kubernetes.io/os" instead
+        resourceslices: spec.driver: driver names should be lowercase; "GPU.example.com" contains uppercase characters
+        statefulsets: spec.volumeClaimTemplates[0].spec.resources.requests[storage]: fractional byte value "1500m" is invalid, must be an integer
+    "#]]
+    .assert_eq(&out);
+}
+
+#[test]
+fn addresses_in_a_status_are_warned_of() {
+    let ips = json!([{"ip": "10.0.0.1"}, {"ip": "FD00::1"}]);
+    let why =
+        r#"[1].ip: IPv6 address "FD00::1" should be in RFC 5952 canonical format ("fd00::1")"#;
+    let balanced = json!({"status": {"loadBalancer": {"ingress": ips}}});
+    for (resource, object, list) in [
+        ("pods", &json!({"status": {"podIPs": ips}}), "podIPs"),
+        ("pods", &json!({"status": {"hostIPs": ips}}), "hostIPs"),
+        ("services", &balanced, "loadBalancer.ingress"),
+        ("ingresses", &balanced, "loadBalancer.ingress"),
+    ] {
+        let warned = |sub| writes::subresource_warnings(kind(resource), sub, object);
+        assert_eq!(warned("status"), [format!("status.{list}{why}")]);
+        assert!(warned("resize").is_empty());
+    }
+}
