@@ -91,7 +91,11 @@ impl Api {
             let to = from + piece_len(due[from..].iter().map(|(_, body)| body.len()));
             let mut objects = Vec::with_capacity(to - from);
             for (_, body) in &due[from..to] {
-                objects.push(parse(body)?);
+                let mut object = parse(body)?;
+                if let Some(custom) = &kind.custom {
+                    custom.default_as_stored(&mut object);
+                }
+                objects.push(object);
             }
             let converted = self.ask_converter(webhook, &wanted, &objects).await?;
             for ((slot, body), object) in due[from..to].iter_mut().zip(converted) {

@@ -68,9 +68,9 @@ impl Api {
         let mut tree = (row.from_storage)(tree);
         if let Some(custom) = &kind.custom {
             // A body may be of any version that was ever stored. All have the same fields, or `conversion.rs` has brought it.
+            custom.default_as_stored(&mut tree);
             tree::put(&mut tree, "apiVersion", kind.api_version());
             custom.prune(&mut tree);
-            custom.default(&mut tree);
         }
         meta::put_resource_version(&mut tree, at);
         Ok(tree)

@@ -3,7 +3,7 @@
 //! `rows` reads a definition once; what its kind does with objects (schema, columns, scale) is then asked through `Kind`. What
 //! the definition itself may say is checked by `kinds/definition`. Rules follow apiextensions-apiserver, pkg/registry/customresource.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_cel::Type;
@@ -32,7 +32,8 @@ use structural::Structural;
 /// What a definition says of one version of its kind.
 #[derive(Debug)]
 pub struct Custom {
-    structural: Structural,
+    structural: Arc<Structural>,
+    versions: Arc<Versions>,
     schema: Schema,
     columns: Vec<Column>,
     /// Of the columns but the first, which is the name.
@@ -42,6 +43,9 @@ pub struct Custom {
     deprecation: Option<String>,
     converter: Option<Value>,
 }
+
+/// The schemas of the versions that are served or were ever stored, by `apiVersion`.
+type Versions = BTreeMap<String, Arc<Structural>>;
 
 /// Where a custom kind keeps what its `Scale` shows, as dotted paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +69,11 @@ impl Custom {
 
     pub fn default(&self, object: &mut Value) {
         self.structural.default(object);
+    }
+
+    /// Fills in the defaults of the version that a stored object is in; of this one, if the definition has lost that.
+    pub fn default_as_stored(&self, object: &mut Value) {
+        self.versions.get(meta::api_version(object)).unwrap_or(&self.structural).default(object);
     }
 
     /// Schema, lists that are maps, formats and rules; then what a scale must be able to show.
@@ -121,10 +130,35 @@ pub fn rows(definition: &Value) -> Result<Vec<Kind>, String> {
     let stored = versions.iter().find(|it| tree::is_true(it, "storage"));
     let stored = stored.map(|it| tree::text(it, "name")).ok_or("no version is stored")?;
     let served = versions.iter().filter(|it| tree::is_true(it, "served"));
-    served.map(|version| row(definition, version, stored)).collect()
+    let schemas = Arc::new(schemas(definition));
+    served.map(|version| row(definition, version, stored, &schemas)).collect()
 }
 
-fn row(definition: &Value, version: &Value, stored: &str) -> Result<Kind, String> {
+fn schemas(definition: &Value) -> Versions {
+    let preserves = tree::is_true(definition, "spec.preserveUnknownFields");
+    let ever_stored = tree::list(definition, "status.storedVersions");
+    let is_needed = |it: &&Value| {
+        tree::is_true(it, "served")
+            || tree::is_true(it, "storage")
+            || ever_stored.contains(&it["name"])
+    };
+    let parse = |version: &Value| {
+        let schema = Structural::parse(tree::at(version, "schema.openAPIV3Schema"), preserves);
+        (api_version(definition, version), Arc::new(schema))
+    };
+    tree::list(definition, "spec.versions").iter().filter(is_needed).map(parse).collect()
+}
+
+fn api_version(definition: &Value, version: &Value) -> String {
+    format!("{}/{}", tree::text(definition, "spec.group"), tree::text(version, "name"))
+}
+
+fn row(
+    definition: &Value,
+    version: &Value,
+    stored: &str,
+    schemas: &Arc<Versions>,
+) -> Result<Kind, String> {
     let accepted = tree::at(definition, "status.acceptedNames");
     let group = tree::text(definition, "spec.group");
     let name = |field| names::text(tree::text(accepted, field));
@@ -170,18 +204,17 @@ fn row(definition: &Value, version: &Value, stored: &str) -> Result<Kind, String
         }),
         strategy: if has_status { WITH_STATUS } else { WITHOUT_STATUS },
         fields: names::fields(&selectable)?,
-        custom: Some(Arc::new(custom(definition, version)?)),
+        custom: Some(Arc::new(custom(definition, version, schemas)?)),
         ..Kind::PLAIN
     })
 }
 
-fn custom(definition: &Value, version: &Value) -> Result<Custom, String> {
+fn custom(definition: &Value, version: &Value, schemas: &Arc<Versions>) -> Result<Custom, String> {
     let (group, name) = (tree::text(definition, "spec.group"), tree::text(version, "name"));
     let accepted = tree::at(definition, "status.acceptedNames");
     let kind = tree::text(accepted, "kind");
-    let preserves = tree::is_true(definition, "spec.preserveUnknownFields");
-    let schema = tree::at(version, "schema.openAPIV3Schema");
-    let structural = Structural::parse(schema, preserves);
+    let structural = schemas.get(&api_version(definition, version));
+    let structural = structural.expect("each served version has its schema").clone();
     let (columns, paths) = printed(version)?;
     let list_kind = match tree::text(accepted, "listKind") {
         "" => format!("{kind}List"),
@@ -190,6 +223,7 @@ fn custom(definition: &Value, version: &Value) -> Result<Custom, String> {
     Ok(Custom {
         schema: structural.fields(group, name, kind),
         structural,
+        versions: schemas.clone(),
         columns,
         paths,
         scale: scale_paths(tree::at(version, "subresources.scale")),

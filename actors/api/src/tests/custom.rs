@@ -339,3 +339,27 @@ async fn only_what_changed_is_read_again_and_no_definition_takes_a_place() {
     let found = world.api.kinds().by_resource("example.com", "v1", "proposals").is_some();
     assert!(!found, "its names are not accepted yet");
 }
+
+#[tokio::test]
+async fn an_object_is_read_with_the_defaults_of_the_version_that_it_is_stored_in() {
+    let world = World::new().await;
+    let mut definition = widgets();
+    define(&world, &definition).await;
+    create(&world, "a").await;
+    for (at, shape) in [(0, "old"), (1, "new")] {
+        let schema = &mut definition["spec"]["versions"][at]["schema"]["openAPIV3Schema"];
+        let fields = &mut schema["properties"]["spec"]["properties"];
+        fields["shape"] = json!({"type": "string", "default": shape});
+        fields[shape] = json!({"type": "boolean", "default": true});
+    }
+    let expected = json!({"size": 1, "color": "red", "shape": "new"});
+    define(&world, &definition).await;
+    assert_eq!(get(&world, "v1beta1", "a").await["spec"], expected);
+
+    let versions = &mut definition["spec"]["versions"];
+    versions[0]["storage"] = json!(true);
+    versions[1]["storage"] = json!(false);
+    versions[1]["served"] = json!(false);
+    define(&world, &definition).await;
+    assert_eq!(get(&world, "v1beta1", "a").await["spec"], expected, "also when that is not served");
+}
