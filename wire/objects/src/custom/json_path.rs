@@ -1,14 +1,17 @@
 //! The paths of printer columns: of client-go's JSONPath what leads to one value.
 //!
-//! Fields, elements, ranges, wildcards and filters such as `.status.conditions[?(@.type=="Ready")].status`. A table shows the
-//! first value that is found, so nothing here makes lists. Recursive descent and unions are not understood.
+//! Fields, elements, ranges, wildcards, unions, `..` and filters such as `.status.conditions[?(@.type=="Ready")].status`. A table
+//! shows the first value that is found, so nothing here makes lists.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
 /// Filters hold paths with filters: this bounds how deep, and each level takes stack.
 const PATH_BYTES_MAX: usize = 1024;
+/// Values that one search looks at: each union and each `..` multiplies them.
+const LOOKS_MAX: u32 = 100_000;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JsonPath(Vec<Step>);
@@ -25,6 +28,10 @@ enum Step {
         to: Option<i64>,
     },
     Filter(Filter),
+    /// `[0,2]`, `['a','b']`.
+    Union(Vec<Step>),
+    /// `..`: the value itself, then all that is in it.
+    Descent,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -64,6 +71,13 @@ impl JsonPath {
                 rest = &inner[end + 1..];
                 continue;
             }
+            if let Some(behind) = rest.strip_prefix("..") {
+                if behind.is_empty() || behind.starts_with('.') {
+                    return None;
+                }
+                steps.push(Step::Descent);
+                rest = &rest[1..];
+            }
             rest = rest.strip_prefix('.')?;
             let (name, after) = field(rest);
             rest = after;
@@ -80,34 +94,54 @@ impl JsonPath {
 
     /// The first value that the path leads to.
     pub fn first<'a>(&self, object: &'a Value) -> Option<&'a Value> {
-        first(&self.0, object)
+        first(&self.0, object, &Cell::new(LOOKS_MAX))
     }
 }
 
-fn first<'a>(steps: &[Step], value: &'a Value) -> Option<&'a Value> {
-    let Some((step, rest)) = steps.split_first() else { return Some(value) };
+fn first<'a>(steps: &[Step], value: &'a Value, looks: &Cell<u32>) -> Option<&'a Value> {
+    match steps.split_first() {
+        Some((step, rest)) => first_by(step, rest, value, looks),
+        None => Some(value),
+    }
+}
+
+fn first_by<'a>(
+    step: &Step,
+    rest: &[Step],
+    value: &'a Value,
+    looks: &Cell<u32>,
+) -> Option<&'a Value> {
+    looks.set(looks.get().checked_sub(1)?);
+    let onward = |it: &'a Value| first(rest, it, looks);
     match step {
-        Step::Field(name) => first(rest, value.get(name)?),
-        Step::Every => match value {
-            Value::Array(items) => items.iter().find_map(|it| first(rest, it)),
-            Value::Object(fields) => fields.values().find_map(|it| first(rest, it)),
-            _ => None,
-        },
+        Step::Field(name) => onward(value.get(name)?),
+        Step::Every => parts(value, looks).find_map(onward),
         Step::Element(at) => {
             let items = value.as_array()?;
-            first(rest, items.get(place(*at, items.len())?)?)
+            onward(items.get(place(*at, items.len())?)?)
         }
         Step::Range { from, to } => {
             let items = value.as_array()?;
             let from = place(*from, items.len())?;
             let to = to.map_or(Some(items.len()), |it| place(it, items.len()))?;
-            items.get(from..to.min(items.len()))?.iter().find_map(|it| first(rest, it))
+            let items = items.get(from..to.min(items.len()))?.iter();
+            items.take_while(|_| looks.get() > 0).find_map(onward)
         }
-        Step::Filter(filter) => {
-            let mut kept = value.as_array()?.iter().filter(|it| filter.holds(it));
-            kept.find_map(|it| first(rest, it))
+        Step::Filter(filter) if value.is_array() => {
+            parts(value, looks).filter(|it| filter.holds(it, looks)).find_map(onward)
         }
+        Step::Filter(_) => None,
+        Step::Union(each) => each.iter().find_map(|it| first_by(it, rest, value, looks)),
+        Step::Descent => onward(value)
+            .or_else(|| parts(value, looks).find_map(|it| first_by(step, rest, it, looks))),
     }
+}
+
+/// The elements of a list or the values of a map, each for one look.
+fn parts<'a>(value: &'a Value, looks: &Cell<u32>) -> impl Iterator<Item = &'a Value> {
+    let of_map = value.as_object().into_iter().flat_map(|it| it.values());
+    let all = value.as_array().into_iter().flatten().chain(of_map);
+    all.take_while(|_| looks.replace(looks.get().saturating_sub(1)) > 0)
 }
 
 /// Where an index that may count from the end points; `None` before the beginning.
@@ -142,11 +176,11 @@ impl Filter {
         Some(Self { left: of_element(left)?, test: Some((comparison, right)) })
     }
 
-    fn holds(&self, element: &Value) -> bool {
-        let Some(left) = self.left.first(element) else { return false };
+    fn holds(&self, element: &Value, looks: &Cell<u32>) -> bool {
+        let Some(left) = first(&self.left.0, element, looks) else { return false };
         let Some((comparison, right)) = &self.test else { return true };
         let right = match right {
-            Operand::Path(path) => path.first(element),
+            Operand::Path(path) => first(&path.0, element, looks),
             Operand::Literal(value) => Some(value),
         };
         let Some(order) = right.and_then(|it| compare(left, it)) else { return false };
@@ -205,6 +239,11 @@ fn bracket(text: &str) -> Option<Step> {
     if let Some(filter) = text.strip_prefix("?(").and_then(|it| it.strip_suffix(')')) {
         return Filter::parse(filter).map(Step::Filter);
     }
+    let is_one_name = quoted(text).is_some_and(|it| !it.contains(['\'', '"']));
+    if text.contains(',') && !is_one_name {
+        let each: Option<Vec<Step>> = text.split(',').map(|it| bracket(it.trim())).collect();
+        return each.map(Step::Union);
+    }
     if text == "*" {
         return Some(Step::Every);
     }
@@ -247,6 +286,13 @@ mod tests {
             (".metadata.annotations.example\\.com/a", json!("x")),
             (".metadata.annotations['example.com/a']", json!("x")),
             (".spec.ports[0].port", json!(80)),
+            ("..replicas", json!(3)),
+            (".spec..name", json!("tls")),
+            ("..[1].port", json!(443)),
+            ("..conditions[?(@..type=='Odd]')].status", json!("False")),
+            (".spec.ports[0,1].name", json!("tls")),
+            (".spec.ports[1, 0].port", json!(443)),
+            (".spec['size','replicas']", json!(3)),
             (".spec.ports[-1].port", json!(443)),
             (".spec.ports[1:].port", json!(443)),
             (".spec.ports[*].name", json!("tls")),
@@ -268,7 +314,17 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_no_path() {
-        for path in ["spec", "..replicas", ".a[", ".a[x]", ".a[?(b)]", ".a b", &".a".repeat(3000)] {
+        for path in [
+            "spec",
+            "...a",
+            ".a..",
+            ".a[0,]",
+            ".a[",
+            ".a[x]",
+            ".a[?(b)]",
+            ".a b",
+            &".a".repeat(3000),
+        ] {
             assert_eq!(JsonPath::parse(path), None, "{path:.20}");
         }
         let nested = |depth: usize| format!("{}{}", "[?(@".repeat(depth), ")]".repeat(depth));
@@ -276,9 +332,18 @@ mod tests {
         assert_eq!(JsonPath::parse(&nested(600)), None, "too deep for a stack");
     }
 
+    #[test]
+    fn a_search_that_branches_without_end_ends() {
+        let deep = (0..100).fold(json!(1), |inner, _| json!([inner]));
+        for step in ["[0,0]", "..[0]"] {
+            let path = JsonPath::parse(&format!("{}.absent", step.repeat(50))).expect(step);
+            assert_eq!(path.first(&deep), None);
+        }
+    }
+
     proptest::proptest! {
         #[test]
-        fn any_path_leads_somewhere_or_nowhere(text in "([.]|a|b|\\[|\\]|\\*|[?][(]@|[)]|==|'|:|-?[0-2]|\\PC){0,20}") {
+        fn any_path_leads_somewhere_or_nowhere(text in "([.]|a|b|\\[|\\]|\\*|[?][(]@|[)]|==|'|:|,|-?[0-2]|\\PC){0,20}") {
             let object = json!({"a": [{"a": 1, "b": "x"}, {"a": [2, 3]}], "b": {"a": null}});
             crate::fuzz::json_path(&text, &object);
         }
