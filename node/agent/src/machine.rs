@@ -17,6 +17,8 @@ use kactor_volumes::plan::Source;
 
 use crate::spec::{Container, Pod, RestartPolicy};
 
+pub mod rounds;
+
 /// First wait of a container that keeps failing; doubles up to `BACKOFF_MAX` (kubelet MaxContainerBackOff).
 pub const BACKOFF_FIRST: Duration = Duration::from_secs(10);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -44,6 +46,8 @@ pub struct Observed {
     pub end_by: Option<Timestamp>,
     /// When the node took the pod on; the active deadline counts from it.
     pub started: Option<Timestamp>,
+    /// What runs that begin now belong to; see `rounds`.
+    pub round: u32,
 }
 
 /// Before the next action of a subject.
@@ -113,6 +117,10 @@ pub struct ContainerSeen {
     pub read_only_below: BTreeSet<String>,
     /// A probe asked for its end; it is started again if its policy says so.
     pub must_restart: Option<MustRestart>,
+    /// Of its newest run, if the driver has told of that.
+    pub round: Option<u32>,
+    /// All containers have to begin anew since that run began.
+    pub is_outdated: bool,
 }
 
 /// How a running container comes to other limits.
@@ -296,6 +304,7 @@ pub fn course(pod: &Pod, seen: &Observed) -> Course {
     }
     let ended = |container: &Container| match seen.containers.get(&container.name).map(|it| &it.run)
     {
+        _ if is_outdated(seen, &container.name) => None,
         Some(Run::Ended(end)) if !starts_again(pod, container, end) => Some(end.exit_code == 0),
         _ => None,
     };
@@ -315,6 +324,10 @@ pub fn course(pod: &Pod, seen: &Observed) -> Course {
     }
 }
 
+fn is_outdated(seen: &Observed, name: &str) -> bool {
+    seen.containers.get(name).is_some_and(|it| it.is_outdated)
+}
+
 fn restarts(policy: RestartPolicy, exit_code: i32) -> bool {
     match policy {
         RestartPolicy::Always => true,
@@ -329,7 +342,7 @@ pub fn starts_again(pod: &Pod, container: &Container, end: &Ended) -> bool {
     if spec.ephemeral_containers.iter().any(|it| it.name == container.name) {
         return false;
     }
-    if container.restart_policy_rules.iter().any(|it| it.exit_codes.has(end.exit_code)) {
+    if container.action_after(end.exit_code).is_some() {
         return true;
     }
     let policy = container.restart_policy.unwrap_or(match spec.restart_policy {
@@ -357,9 +370,10 @@ pub fn next(pod: &Pod, seen: &Observed, now: Timestamp) -> Next {
     }
     for action in std::mem::take(&mut next.actions) {
         let subject = action.subject();
-        let may_begin = match action {
+        let may_begin = match &action {
             // A start may still wait for its hook, which may take as long as it likes.
             Action::Stop { .. } if course != Course::Alive => true,
+            Action::Stop { container, .. } if is_outdated(seen, container) => true,
             _ => !seen.busy.contains(&subject),
         };
         match seen.pauses.get(&subject) {
@@ -431,7 +445,7 @@ fn advance(pod: &Pod, seen: &Observed, now: Timestamp, next: &mut Next) {
     for container in &pod.spec.ephemeral_containers {
         advance_container(pod, container, seen, now, next);
     }
-    if advance_init(pod, seen, now, next) {
+    if rounds::clear(pod, seen, now, next) && advance_init(pod, seen, now, next) {
         advance_main(pod, seen, now, next);
     }
 }
@@ -507,7 +521,7 @@ fn advance_init(pod: &Pod, seen: &Observed, now: Timestamp, next: &mut Next) -> 
     }
     for container in &pod.spec.init_containers {
         let state = seen.containers.get(&container.name);
-        let through = match state.map(|it| &it.run) {
+        let through = match state.filter(|it| !it.is_outdated).map(|it| &it.run) {
             Some(Run::Ended(end)) => !container.is_sidecar() && end.exit_code == 0,
             Some(Run::Running { .. }) => {
                 container.is_sidecar()
@@ -556,6 +570,7 @@ fn advance_container(
             return;
         }
         Run::NotStarted => None,
+        Run::Ended(end) if state.is_outdated => Some(end.finished.plus(rounds::BREATH)),
         Run::Ended(end) if starts_again(pod, container, end) => {
             Some(end.finished.plus(backoff(state.failures)))
         }

@@ -149,6 +149,8 @@ pub fn status(machine: &Machine, health: &Health, previous: &Value, now: Timesta
         "allocatable": allocatable,
         "conditions": conditions(health, previous, now),
         "addresses": addresses,
+        // Kubernetes' own scheduler gives pods with such rules to no node that does not say so.
+        "declaredFeatures": ["RestartAllContainersOnContainerExits"],
         "daemonEndpoints": { "kubeletEndpoint": { "Port": machine.kubelet_port } },
         "nodeInfo": {
             "machineID": machine.machine_id,

@@ -11,9 +11,10 @@ use kactor_drivers::status::{
 use kactor_protocol::time::Timestamp;
 
 use crate::container_spec::resize;
+use crate::machine::rounds::{self, ROUND};
 use crate::machine::{
     BACKOFF_FORGOTTEN_AFTER, ContainerSeen, Ended, MustRestart, Observed, Resize, Run, Sandbox,
-    Subject, is_plain_init,
+    Subject, course, is_plain_init,
 };
 use crate::spec::{Container, Pod, RestartPolicy, TerminationMessagePolicy};
 
@@ -25,6 +26,12 @@ pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Brings `seen` up to date with the driver's sandbox; `None` when the driver has none for this pod.
 pub fn merge(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
+    let before = course(pod, seen);
+    merge_runs(pod, seen, sandbox);
+    rounds::follow(pod, seen, before);
+}
+
+fn merge_runs(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
     let Some(sandbox) = sandbox else {
         if matches!(seen.sandbox, Sandbox::Ready { .. } | Sandbox::Dead { .. }) {
             seen.sandbox = Sandbox::Absent;
@@ -164,8 +171,9 @@ fn lose_run(state: &mut ContainerSeen) {
 }
 
 fn merge_container(state: &mut ContainerSeen, it: &ContainerStatus) {
-    let failures_before =
-        it.spec.annotations.get(FAILURES).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let noted = |name| it.spec.annotations.get(name).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let failures_before = noted(FAILURES);
+    state.round = Some(noted(ROUND));
     state.restarts = it.id().attempt;
     state.image_id = it.image_id.clone();
     match &it.state {

@@ -3,13 +3,14 @@
 use serde_json::{Value, json};
 
 /// Kinds of conditions that this actor writes.
-const OWN_CONDITIONS: [&str; 6] = [
+const OWN_CONDITIONS: [&str; 7] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
     "ContainersReady",
     "PodResizeInProgress",
     "PodResizePending",
+    crate::machine::rounds::RESTARTING,
 ];
 
 /// Whether a condition is this actor's to write.

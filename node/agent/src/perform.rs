@@ -25,6 +25,7 @@ use crate::environment::{LinkedService, environment, service_links};
 use crate::folders::Ending;
 use crate::host_addresses::HostAddresses;
 use crate::image_access::{NotPulled, may_use, pull};
+use crate::machine::rounds::ROUND;
 use crate::machine::{Action, Course, Observed, Sandbox, course};
 use crate::observe;
 use crate::pod_files::{HostNames, Resolver, hostname, identity, resolver};
@@ -552,6 +553,9 @@ async fn prepare(
         node_memory_bytes: host.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs).map_err(|it| it.to_string())?;
+    if task.seen.round > 0 {
+        spec.annotations.insert(ROUND.to_owned(), task.seen.round.to_string());
+    }
     if read_only_below::is_asked(container) {
         let features = host.driver.features().await.map_err(|it| chain(&it))?;
         read_only_below::resolve(container, features.unwrap_or_default(), &mut spec.mounts)?;

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_protocol::time::Timestamp;
 use serde_json::Value;
 
-use crate::machine::{ContainerSeen, Ended, Run};
-use crate::spec::Pod;
+use crate::machine::rounds::{RESTARTING, could_restart};
+use crate::machine::{ContainerSeen, Ended, Run, starts_again};
+use crate::spec::{Container, Pod};
 
 const LISTS: [&str; 3] =
     ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
@@ -19,8 +20,33 @@ const LISTS: [&str; 3] =
 pub fn recall(pod: &Pod, status: &Value) -> BTreeMap<String, ContainerSeen> {
     let all: Vec<&Value> = LISTS.iter().filter_map(|it| status[it].as_array()).flatten().collect();
     let known = |name: &str| all.iter().find(|it| it["name"] == name);
-    let containers = pod.spec.all_containers();
-    containers.filter_map(|it| Some((it.name.clone(), seen(known(&it.name)?)))).collect()
+    let recalled = |container: &Container| {
+        let of = known(&container.name)?;
+        let it = seen(of);
+        let is_outdated = is_outdated(pod, container, &it.run, (status, of));
+        Some((container.name.clone(), ContainerSeen { is_outdated, ..it }))
+    };
+    pod.spec.all_containers().filter_map(recalled).collect()
+}
+
+/// All were restarting, or it waited for a run that nothing else would give it.
+fn is_outdated(
+    pod: &Pod,
+    container: &Container,
+    run: &Run,
+    (status, of): (&Value, &Value),
+) -> bool {
+    let is_ephemeral = pod.spec.ephemeral_containers.iter().any(|it| it.name == container.name);
+    if is_ephemeral || !could_restart(pod) {
+        return false;
+    }
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    match run {
+        Run::NotStarted => false,
+        _ if conditions.any(|it| it["type"] == RESTARTING && it["status"] == "True") => true,
+        Run::Ended(end) => of["state"]["waiting"].is_object() && !starts_again(pod, container, end),
+        Run::Running { .. } => false,
+    }
 }
 
 fn seen(of: &Value) -> ContainerSeen {

@@ -14,10 +14,12 @@ use serde_json::Value;
 use crate::allocation::Pending;
 
 mod claims;
+mod restart_rules;
 mod tolerations;
 mod volume_device;
 
 pub use self::claims::{ClaimUse, PodClaim};
+pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
 pub use self::volume_device::VolumeDevice;
 
 /// The pod's identity and what its node must run.
@@ -334,39 +336,6 @@ pub struct Container {
     pub target_container_name: Option<String>,
     #[serde(default)]
     pub resize_policy: Vec<ResizePolicy>,
-}
-
-/// Exit codes after which a container is started again whatever its policy says.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct RestartRule {
-    pub action: RestartAction,
-    pub exit_codes: ExitCodes,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum RestartAction {
-    Restart,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ExitCodes {
-    pub operator: ExitCodeOperator,
-    #[serde(default)]
-    pub values: Vec<i32>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum ExitCodeOperator {
-    In,
-    NotIn,
-}
-
-impl ExitCodes {
-    pub fn has(&self, code: i32) -> bool {
-        self.values.contains(&code) == (self.operator == ExitCodeOperator::In)
-    }
 }
 
 /// Whether a container takes another amount of a resource only by a new run.

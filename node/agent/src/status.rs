@@ -11,6 +11,7 @@ use kactor_objects::quantity;
 use kactor_protocol::time::Timestamp;
 use serde_json::{Map, Value, json};
 
+use crate::machine::rounds::{RESTARTING, could_restart, is_restarting};
 use crate::machine::{
     ContainerSeen, Course, Doom, Ended, Observed, Progress, Run, Sandbox, Subject, awaits_hook,
     course, starts_again,
@@ -264,11 +265,16 @@ impl Shown<'_> {
 
     /// What an ended container waits for before its next run; `None` if there is none or it comes at once.
     fn waits_again(&self, container: &Container, it: &ContainerSeen, end: &Ended) -> Option<Value> {
-        if course(self.pod, self.seen) != Course::Alive || !starts_again(self.pod, container, end) {
+        let has_next = it.is_outdated || starts_again(self.pod, container, end);
+        if course(self.pod, self.seen) != Course::Alive || !has_next {
             return None;
         }
         if let Some(waiting) = hindrance(container, it) {
             return Some(waiting);
+        }
+        if it.is_outdated {
+            let message = "A restart rule has all containers of the pod begin anew";
+            return Some(json!({ "reason": "RestartingAllContainers", "message": message }));
         }
         let meta = &self.pod.metadata;
         let message = format!(
@@ -346,6 +352,7 @@ fn hindrance(container: &Container, it: &ContainerSeen) -> Option<Value> {
 fn is_ready(pod: &Pod, container: &Container, it: &ContainerSeen) -> bool {
     let is_init = pod.spec.init_containers.iter().any(|init| init.name == container.name);
     match &it.run {
+        _ if it.is_outdated => false,
         Run::Running { .. } => it.ready && it.startup_passed,
         Run::Ended(end) => is_init && !container.is_sidecar() && end.exit_code == 0,
         Run::NotStarted => false,
@@ -401,7 +408,7 @@ fn conditions(
     if !is_resizing(seen) {
         out.retain(|it| it["type"] != RESIZE_IN_PROGRESS);
     }
-    for verdict in verdicts(pod, seen, phase, old) {
+    for verdict in verdicts(pod, seen, phase, old).into_iter().chain(restarting(pod, seen, phase)) {
         let at = out.iter().position(|it| it["type"] == verdict.kind);
         let before = at.map(|it| out[it].clone()).unwrap_or(Value::Null);
         let status = if verdict.holds { "True" } else { "False" };
@@ -446,6 +453,27 @@ struct Verdict {
     why: Option<(&'static str, String)>,
 }
 
+/// Only of a pod that has a rule for it.
+fn restarting(pod: &Pod, seen: &Observed, phase: &str) -> Option<Verdict> {
+    let holds = course(pod, seen) == Course::Alive && is_restarting(pod, seen);
+    let (holds, why) = match phase {
+        "Succeeded" => (false, Some(("PodCompleted", ""))),
+        "Failed" => (false, Some(("PodFailed", ""))),
+        _ if holds => (
+            true,
+            Some(("RestartAllContainersStarted", "container exited with restart policy rule")),
+        ),
+        _ => (false, None),
+    };
+    let why = why.map(|(reason, message)| (reason, message.to_owned()));
+    could_restart(pod).then_some(Verdict { kind: RESTARTING, holds, why })
+}
+
+/// A restart of all containers takes that word not back.
+fn stays_initialized(pod: &Pod, old: &[Value]) -> bool {
+    could_restart(pod) && old.iter().any(|it| it["type"] == "Initialized" && it["status"] == "True")
+}
+
 fn verdicts(pod: &Pod, seen: &Observed, phase: &str, old: &[Value]) -> Vec<Verdict> {
     let is_over = phase == "Succeeded" || phase == "Failed";
     let over =
@@ -457,6 +485,7 @@ fn verdicts(pod: &Pod, seen: &Observed, phase: &str, old: &[Value]) -> Vec<Verdi
         .iter()
         .filter(|it| {
             run(it).is_none_or(|state| match &state.run {
+                _ if state.is_outdated => true,
                 Run::Ended(end) => it.is_sidecar() || end.exit_code != 0,
                 Run::Running { .. } => !it.is_sidecar() || !state.startup_passed,
                 Run::NotStarted => true,
@@ -493,7 +522,10 @@ fn verdicts(pod: &Pod, seen: &Observed, phase: &str, old: &[Value]) -> Vec<Verdi
         (!ready).then(|| ("ReadinessGatesNotReady", gates_closed.join(", ")))
     };
     let sandboxed = matches!(seen.sandbox, Sandbox::Ready { .. });
-    let initialized = uninitialized.is_empty() || has_main_begun || phase == "Succeeded";
+    let initialized = uninitialized.is_empty()
+        || has_main_begun
+        || phase == "Succeeded"
+        || stays_initialized(pod, old);
     let mut out = vec![
         Verdict { kind: "PodReadyToStartContainers", holds: sandboxed, why: None },
         Verdict {

@@ -46,7 +46,7 @@ fn seen(runs: &[(&str, Run)]) -> Observed {
     seen
 }
 
-fn text(next: &Next) -> String {
+pub(super) fn text(next: &Next) -> String {
     let mut parts: Vec<String> = next
         .actions
         .iter()

@@ -39,6 +39,7 @@ impl Inspect for PodActor {
             "volumes": format!("{:?}", self.seen.volumes),
             "sandbox": sandbox,
             "containers": containers,
+            "round": self.seen.round,
             "busy": busy,
         })
     }
