@@ -20,6 +20,7 @@ use crate::start::{AGENT, NodeParts};
 mod going_down;
 mod own_cpus;
 mod own_status;
+mod rounds;
 
 /// Takes every write, and keeps it: the name of its object, or its resource where it has none yet. Writes wait while a test holds the lock.
 #[derive(Default)]
