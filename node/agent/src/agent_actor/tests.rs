@@ -77,6 +77,17 @@ fn pod(name: &str, mut container: Value, mut spec: Value) -> Value {
 impl Node {
     /// It has these pods from the beginning.
     async fn start(env: &Env, driver: &Arc<HollowDriver>, care: Care, pods: &[Value]) -> Self {
+        let mut node = Self::unfed(env, driver, care);
+        let own = json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": "10.9.8.0/24" } });
+        for (feed, objects) in [(Feed::Nodes, &[own][..]), (Feed::Pods, pods)] {
+            node.feed(feed, Begin::Anew, objects).await;
+            node.feed(feed, Begin::Complete, &[]).await;
+        }
+        node
+    }
+
+    /// It has heard of nothing yet.
+    fn unfed(env: &Env, driver: &Arc<HollowDriver>, care: Care) -> Self {
         let name = HostId::new("n").unwrap();
         let system = ActorSystem::new(env.clone(), name, Incarnation(1), Delivery::Moved);
         let facts = NodeFacts {
@@ -102,13 +113,7 @@ impl Node {
         };
         let agent = system.start(Child::new(AGENT, Lane::Node).mailbox(64), make).unwrap();
         let (env, driver) = (env.clone(), driver.clone());
-        let mut node = Self { env, system, agent, driver, notes, revision: 0 };
-        let own = json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": "10.9.8.0/24" } });
-        for (feed, objects) in [(Feed::Nodes, &[own][..]), (Feed::Pods, pods)] {
-            node.feed(feed, Begin::Anew, objects).await;
-            node.feed(feed, Begin::Complete, &[]).await;
-        }
-        node
+        Self { env, system, agent, driver, notes, revision: 0 }
     }
 
     async fn feed(&mut self, feed: Feed, begin: Begin, objects: &[Value]) {
