@@ -36,6 +36,7 @@ use crate::probe_counts::ProbeCounts;
 use crate::processors::{self, Processors};
 use crate::references::{self, Fetched, PodReferences, Wanted, config_map_entries, secret_entries};
 use crate::resize::resize;
+use crate::shutdown::strangers;
 use crate::spec::{Container, ImagePullPolicy, Pod};
 use crate::stop::{KillAt, stop};
 use crate::token_cache::TokenCache;
@@ -553,6 +554,8 @@ async fn prepare(
         node_memory_bytes: host.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs).map_err(|it| it.to_string())?;
+    let address = hooks::address(host, pod, &task.seen).unwrap_or_default();
+    strangers::note(pod, container, &address, &mut spec);
     if task.seen.round > 0 {
         spec.annotations.insert(ROUND.to_owned(), task.seen.round.to_string());
     }

@@ -2,17 +2,21 @@
 //!
 //! Upstream: kubelet nodeshutdown manager, KEP-2000. Whoever learns of the shutdown calls `end_pods` and keeps kactor running
 //! until that comes back. It says the same to the actors again and again, so one that begins anew meanwhile misses nothing,
-//! and it asks them, not the API: pods end in their order also when no control plane answers.
+//! and it asks them, not the API: pods end in their order also when no control plane answers. Pods that have no actor yet
+//! are ended in the same stages by `strangers`.
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use kactor_runtime::ActorSystem;
+use futures::future::{join_all, pending};
+use kactor_drivers::error::chain;
+use kactor_runtime::{ActorSystem, watch};
 
 use crate::agent_actor::AgentActor;
-use crate::agent_actor::going_down::{GoDown, Leaving};
+use crate::agent_actor::going_down::{GoDown, GoingDown};
 use crate::machine::Doom;
 use crate::pod_actor::wind_up::{EndWithin, Stand};
+
+pub(crate) mod strangers;
 
 /// `status.reason` of a pod that a shutdown ended, and of one that it kept out.
 pub const TERMINATED: &str = "Terminated";
@@ -90,59 +94,141 @@ enum Stage {
 
 impl Stage {
     /// What a pod has from now on, when the stage has `left`; `None` while it is not its turn.
-    fn time_of(self, pod: &Leaving, left: Duration) -> Option<Duration> {
-        match (self, pod.is_critical) {
+    fn time_of(self, is_critical: bool, left: Duration) -> Option<Duration> {
+        match (self, is_critical) {
             (Self::Ordinary, true) => None,
             (Self::Ordinary, false) | (Self::Critical, true) => Some(left),
             (Self::Critical, false) | (Self::LastWords, _) => Some(Duration::ZERO),
         }
     }
+
+    /// An ordinary pod that is stuck has had its time.
+    fn waits_for(self, is_critical: bool) -> bool {
+        self == Self::LastWords || is_critical == (self == Self::Critical)
+    }
 }
 
 /// Ends the pods of the node whose agent has this name. A stage whose pods are gone early gives way at once.
 pub async fn end_pods(system: &ActorSystem, agent: &str, periods: Periods) -> Left {
-    let env = system.env();
     let mut left = Left::default();
     for (stage, period) in [
         (Stage::Ordinary, periods.ordinary),
         (Stage::Critical, periods.critical),
         (Stage::LastWords, LAST_WORDS),
     ] {
-        let end = env.monotonic() + period;
-        loop {
-            let found = look(system, agent, stage, end.saturating_sub(env.monotonic())).await;
-            let is_through = found.as_ref().is_some_and(|it| {
-                it.pods.is_empty() && !(stage == Stage::LastWords && it.is_untold)
-            });
-            left = found.unwrap_or(Left { is_untold: true, ..left });
-            let time = end.saturating_sub(env.monotonic());
-            if is_through || time.is_zero() {
-                break;
-            }
-            env.sleep(time.min(LOOK_EVERY)).await;
+        let end = system.env().monotonic() + period;
+        let going = Going { system, agent, stage, end, strangers: watch::Sender::new(None) };
+        let strangers = async {
+            going.end_strangers().await;
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = strangers => {}
+            () = going.end_known(&mut left) => {}
         }
     }
     left
 }
 
-/// Tells the agent and the pods whose turn has come, and says what the stage still waits for. `None`: the agent is silent.
-async fn look(system: &ActorSystem, agent: &str, stage: Stage, time: Duration) -> Option<Left> {
-    let agent = system.find::<AgentActor>(agent)?;
-    let node = agent.ask(GoDown, system.deadline(ANSWER_MAX)).await.ok()?;
-    let asked = node.pods.iter().filter_map(|pod| {
-        let letter = EndWithin(stage.time_of(pod, time)?);
-        let answer = pod.actor.ask(letter, system.deadline(ANSWER_MAX));
-        Some(async move { (pod, answer.await.unwrap_or(Stand::Ending)) })
-    });
-    let mut left = Left { pods: Vec::new(), is_untold: !node.is_told };
-    for (pod, stand) in join_all(asked).await {
-        // An ordinary pod that is stuck has had its time.
-        if stand == Stand::Ending && (stage != Stage::Critical || pod.is_critical) {
-            left.pods.push(pod.name.clone());
-        }
-        left.is_untold |= stand != Stand::Told;
+/// A stage under way.
+struct Going<'a> {
+    system: &'a ActorSystem,
+    agent: &'a str,
+    stage: Stage,
+    /// On the monotonic clock.
+    end: Duration,
+    /// Pods without an actor that it waits for; `None` until those are known.
+    strangers: watch::Sender<Option<Vec<String>>>,
+}
+
+impl Going<'_> {
+    fn time(&self) -> Duration {
+        self.end.saturating_sub(self.system.env().monotonic())
     }
-    Some(left)
+
+    /// `None`: the agent is silent.
+    async fn ask(&self) -> Option<GoingDown> {
+        let agent = self.system.find::<AgentActor>(self.agent)?;
+        agent.ask(GoDown, self.system.deadline(ANSWER_MAX)).await.ok()
+    }
+
+    /// Comes back when the stage is over. It goes on while strangers end, whose actors may come meanwhile.
+    async fn end_known(&self, left: &mut Left) {
+        loop {
+            let strangers = self.strangers.borrow().clone();
+            let found = self.look().await;
+            let knows_all = found.is_some() && strangers.is_some();
+            match found {
+                Some(mut found) => {
+                    found.pods.extend(strangers.into_iter().flatten());
+                    *left = found;
+                }
+                None => left.is_untold = true,
+            }
+            let has_more_to_say = self.stage == Stage::LastWords && left.is_untold;
+            let time = self.time();
+            if time.is_zero() || (knows_all && left.pods.is_empty() && !has_more_to_say) {
+                return;
+            }
+            self.system.env().sleep(time.min(LOOK_EVERY)).await;
+        }
+    }
+
+    /// Tells the agent and the pods whose turn has come, and says what the stage still waits for of them.
+    async fn look(&self) -> Option<Left> {
+        let time = self.time();
+        let node = self.ask().await?;
+        let asked = node.pods.iter().filter_map(|pod| {
+            let letter = EndWithin(self.stage.time_of(pod.is_critical, time)?);
+            let answer = pod.actor.ask(letter, self.system.deadline(ANSWER_MAX));
+            Some(async move { (pod, answer.await.unwrap_or(Stand::Ending)) })
+        });
+        let mut left = Left { pods: Vec::new(), is_untold: !node.is_told };
+        for (pod, stand) in join_all(asked).await {
+            if stand == Stand::Ending && self.stage.waits_for(pod.is_critical) {
+                left.pods.push(pod.name.clone());
+            }
+            left.is_untold |= stand != Stand::Told;
+        }
+        Some(left)
+    }
+
+    /// What the stage's end breaks off, the next one finds again and kills.
+    async fn end_strangers(&self) {
+        let node = loop {
+            match self.ask().await {
+                Some(it) => break it,
+                None => self.system.env().sleep(LOOK_EVERY).await,
+            }
+        };
+        let Some(host) = &node.unsure_of else {
+            self.strangers.send_replace(Some(Vec::new()));
+            return;
+        };
+        let sandboxes = host.driver.list().await.unwrap_or_else(|error| {
+            tracing::warn!(
+                error = chain(&error),
+                "pods that the API has not named yet are not ended"
+            );
+            Vec::new()
+        });
+        let all =
+            strangers::among(&sandboxes, &node.pods.iter().map(|it| it.uid.as_str()).collect());
+        let awaited = all.iter().filter(|it| self.stage.waits_for(it.is_critical));
+        self.strangers.send_replace(Some(awaited.map(|it| it.name.clone()).collect()));
+        let ends = all.iter().filter_map(|it| {
+            let time = self.stage.time_of(it.is_critical, self.time())?;
+            Some(async move {
+                if it.end(host, time).await {
+                    self.strangers.send_modify(|left| {
+                        left.iter_mut().for_each(|left| left.retain(|name| *name != it.name));
+                    });
+                }
+            })
+        });
+        join_all(ends).await;
+    }
 }
 
 #[cfg(test)]

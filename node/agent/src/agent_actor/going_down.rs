@@ -1,8 +1,10 @@
 //! The agent's part when its machine shuts down: the node is not ready, takes no pod, and names those that it has.
 
+use kactor_protocol::node::Feed;
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
+use crate::perform::Host;
 use crate::pod_actor::PodActor;
 use crate::pressure::is_critical;
 use crate::shutdown::NOT_READY;
@@ -20,9 +22,12 @@ pub struct GoingDown {
     /// The API has the node as not ready.
     pub is_told: bool,
     pub pods: Vec<Leaving>,
+    /// While the API has not named all pods of the node: where others may run.
+    pub unsure_of: Option<Host>,
 }
 
 pub struct Leaving {
+    pub uid: String,
     /// `NAMESPACE/NAME`.
     pub name: String,
     pub is_critical: bool,
@@ -44,11 +49,14 @@ impl Handler<Ask<GoDown>> for AgentActor {
         }
         let mut conditions = self.node_status["conditions"].as_array().into_iter().flatten();
         let is_told = conditions.any(|it| it["message"] == NOT_READY);
-        let pods = self.pods.values().map(|it| Leaving {
+        let knows_all = self.feeds.get(&Feed::Pods).is_some_and(|it| it.is_complete());
+        let unsure_of = (!knows_all).then(|| self.host.clone());
+        let pods = self.pods.iter().map(|(uid, it)| Leaving {
+            uid: uid.clone(),
             name: format!("{}/{}", it.key.0, it.key.1),
             is_critical: is_critical(&it.pod),
             actor: it.actor.clone(),
         });
-        ask.reply.reply(GoingDown { is_told, pods: pods.collect() });
+        ask.reply.reply(GoingDown { is_told, pods: pods.collect(), unsure_of });
     }
 }

@@ -1,7 +1,9 @@
 //! A machine shuts down.
 
+use futures::FutureExt as _;
+
 use super::*;
-use crate::shutdown::{Periods, end_pods};
+use crate::shutdown::{Left, Periods, end_pods};
 
 const CRITICAL: i64 = 2_000_001_000;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -66,5 +68,37 @@ fn a_pod_has_no_more_time_than_its_machine_also_when_it_was_deleted_with_more() 
         end_pods(&node.system, AGENT, periods).await;
         assert_eq!(node.reaches("stubborn", "Failed").await["reason"], "Terminated");
         assert_eq!(node.reaches("deleted", "Failed").await["reason"], Value::Null);
+    });
+}
+
+#[test]
+fn pods_that_the_api_has_not_named_yet_end_in_their_order_and_their_time() {
+    with_driver(async |env, driver| {
+        let mut web = slow("web", 1, 0);
+        web["spec"]["initContainers"] =
+            json!([{ "name": "beside", "image": "i", "restartPolicy": "Always" }]);
+        let mut brief = slow("brief", 80_000, 0);
+        brief["spec"]["terminationGracePeriodSeconds"] = json!(1);
+        let pods = [web, brief, slow("dns", 0, CRITICAL), slow("stubborn", 80_000, CRITICAL)];
+        let before = Node::start(&env, &driver, Care::default(), &pods).await;
+        for pod in ["web", "brief", "dns", "stubborn"] {
+            before.reaches(pod, "Running").await;
+        }
+        before.system.stop_all().await;
+
+        let node = Node::unfed(&env, &driver, Care::default());
+        let mut events = driver.events();
+        // Nothing waits for the hour, or for the long hooks.
+        let periods = Periods { ordinary: HOUR, critical: Duration::from_secs(1) };
+        let left = end_pods(&node.system, AGENT, periods).await;
+        assert_eq!(left, Left { pods: vec![], is_untold: true });
+        let mut ends = Vec::new();
+        while let Some(Some(DriverEvent::ContainerExited(id))) = events.next().now_or_never() {
+            ends.push(format!("{}/{}", id.sandbox, id.name));
+        }
+        let at = |name: &str| ends.iter().position(|it| it == name).expect(name);
+        assert!(at("web/main") < at("web/beside"), "{ends:?}");
+        assert!(at("web/beside").max(at("brief/main")) < at("dns/main"), "{ends:?}");
+        assert!(at("dns/main") < at("stubborn/main"), "{ends:?}");
     });
 }
