@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::spec::{Container, EnvSource, KeyRef, Pod};
+use crate::spec::{Container, EnvSource, FileKeyRef, KeyRef, Pod};
 
 /// What references may point at, fetched before.
 pub trait References {
@@ -19,6 +19,10 @@ pub trait References {
     /// `limits.cpu` and its like of a container, divided by the divisor.
     fn resource(&self, pod: &Pod, container: &str, resource: &str, divisor: &str)
     -> Option<String>;
+    /// What a file of the pod says; `None` if that need not be there, and is not.
+    fn file_key(&self, _key: &FileKeyRef) -> Option<String> {
+        None
+    }
 }
 
 /// Why a container cannot be configured yet. It stays `Waiting` with reason `CreateContainerConfigError`.
@@ -103,6 +107,9 @@ fn resolve(
         let object = references.secret(&key.name);
         let missing = || EnvironmentError::NoSecret(key.name.clone());
         return entry(pod, name, "Secret", key, object, missing);
+    }
+    if let Some(key) = &source.file_key_ref {
+        return Ok(references.file_key(key));
     }
     if let Some(field) = &source.field_ref {
         let path = field.field_path.clone();

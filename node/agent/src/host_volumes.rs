@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use kactor_csi::Storage;
 use kactor_drivers::error::chain;
 use kactor_runtime::env::Env;
+use kactor_volumes::beneath::Beneath;
 use kactor_volumes::content::Files;
 use kactor_volumes::folder;
 use kactor_volumes::host::{PodVolumes, VolumeError};
@@ -234,6 +235,29 @@ impl VolumeHost for HostVolumes {
             Ok(out)
         });
         read.await.unwrap_or_default()
+    }
+
+    async fn read_inside(
+        &self,
+        folder: PathBuf,
+        path: PathBuf,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, VolumeFailure> {
+        self.blocking(move || {
+            let read = Beneath::open(&folder).and_then(|it| it.read_at_most(&path, bytes_max));
+            let why = match read {
+                Ok(content) => return Ok(Some(content)),
+                Err(error) => match error.kind() {
+                    io::ErrorKind::NotFound => return Ok(None),
+                    io::ErrorKind::CrossesDevices => "it leads out of the volume".to_owned(),
+                    io::ErrorKind::InvalidInput => "it is no regular file".to_owned(),
+                    io::ErrorKind::FileTooLarge => format!("it has more than {bytes_max} bytes"),
+                    _ => error.to_string(),
+                },
+            };
+            Err(VolumeFailure { why })
+        })
+        .await
     }
 
     fn folders(&self) -> PathBuf {

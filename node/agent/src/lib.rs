@@ -11,6 +11,7 @@ pub mod container_spec;
 pub mod cpu_policy;
 pub mod downward;
 pub mod effect;
+mod env_files;
 pub mod environment;
 pub mod event;
 pub mod eviction;

@@ -41,7 +41,7 @@ use crate::spec::{Container, ImagePullPolicy, Pod};
 use crate::stop::{KillAt, stop};
 use crate::token_cache::TokenCache;
 use crate::told::Told;
-use crate::{hooks, image_volumes, read_only_below, runtime_class, sub_paths};
+use crate::{env_files, hooks, image_volumes, read_only_below, runtime_class, sub_paths};
 
 pub use self::devices::{TakingBack, take_back_left};
 pub use self::volumes::refresh;
@@ -534,7 +534,11 @@ async fn prepare(
     // All were mounted once: a run after that takes the files as they are.
     let (mut volumes, _) = bring_up_to_date(host, pod, &task.seen).await?;
     volumes.extend(image_volumes::mount(host, pod, container).await?);
-    let fetched = fetch(host, pod, &references::of_environment(container)).await?;
+    let mut fetched = fetch(host, pod, &references::of_environment(container)).await?;
+    // Containers that pretend write no files.
+    if !host.driver.forgets() {
+        fetched.file_keys = env_files::read(host, container, &volumes).await?;
+    }
     let facts = facts(host, pod, &task.seen);
     let known = PodReferences { pod, facts: &facts, fetched: &fetched };
     let links = links(host, pod);

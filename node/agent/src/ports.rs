@@ -135,6 +135,15 @@ pub trait VolumeHost: Send + Sync {
     ) -> Result<PathBuf, VolumeFailure>;
     /// The last `bytes_max` bytes of such a file; empty if there is none.
     async fn read_file(&self, pod_uid: &str, name: &str, bytes_max: usize) -> Vec<u8>;
+    /// A file of the volume at `folder`, which no link leads out of; `None` if there is none. One that is longer is refused.
+    async fn read_inside(
+        &self,
+        _folder: PathBuf,
+        _path: PathBuf,
+        _bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, VolumeFailure> {
+        Ok(None)
+    }
     /// Holds a part of a volume where a container can be given it from: no container changes what is there.
     async fn hold(&self, _pod_uid: &str, part: SubPath) -> Result<PathBuf, VolumeFailure> {
         Ok(part.folder.join(part.path))

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::downward::{self, NodeFacts};
 use crate::environment::References;
-use crate::spec::{Container, Pod};
+use crate::spec::{Container, FileKeyRef, Pod};
 
 /// A token that a projected volume wants.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +94,7 @@ pub struct Fetched {
     pub config_maps: BTreeMap<String, Entries>,
     pub secrets: BTreeMap<String, Entries>,
     pub tokens: BTreeMap<TokenWanted, String>,
+    pub file_keys: BTreeMap<FileKeyRef, String>,
 }
 
 /// `data` (text) and `binaryData` (base64) of a ConfigMap.
@@ -131,6 +132,10 @@ impl References for PodReferences<'_> {
 
     fn secret(&self, name: &str) -> Option<&Entries> {
         self.fetched.secrets.get(name)
+    }
+
+    fn file_key(&self, key: &FileKeyRef) -> Option<String> {
+        self.fetched.file_keys.get(key).cloned()
     }
 
     fn field(&self, pod: &Pod, path: &str) -> Option<String> {

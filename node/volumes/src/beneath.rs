@@ -6,7 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, ReadDir};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
@@ -134,11 +134,19 @@ impl Beneath {
 
     /// The whole content of a regular file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.read_at_most(path, usize::MAX)
+    }
+
+    /// As `read`, of a file that a container may have made as long as it likes: a longer one is an error.
+    pub fn read_at_most(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
         let found = self.find(path)?;
-        match kind(&found)? {
-            SFlag::S_IFREG => fs::read(reachable(&found)),
-            _ => Err(Errno::EINVAL.into()), // A pipe would keep its reader for ever.
+        if kind(&found)? != SFlag::S_IFREG {
+            return Err(Errno::EINVAL.into()); // A pipe would keep its reader for ever.
         }
+        let mut content = Vec::new();
+        let one_more = (bytes_max as u64).saturating_add(1);
+        File::open(reachable(&found))?.take(one_more).read_to_end(&mut content)?;
+        if content.len() > bytes_max { Err(Errno::EFBIG.into()) } else { Ok(content) }
     }
 }
 

@@ -274,3 +274,52 @@ fn what_pods_have_left_is_taken_back_by_one_at_a_time() {
     });
     assert!(ended.unwrap());
 }
+
+#[test]
+fn variables_come_from_files_inside_the_pods_volume_and_from_no_others() {
+    let (machine, root) = (Machine::start(), tempfile::tempdir().unwrap());
+    let volume = root.path().join("volume");
+    std::fs::create_dir(&volume).unwrap();
+    std::fs::write(volume.join("env"), "K='inside'").unwrap();
+    std::fs::write(volume.join("long"), vec![b'\n'; 2 << 20]).unwrap();
+    std::fs::write(root.path().join("env"), "K='outside'").unwrap();
+    std::os::unix::fs::symlink("../env", volume.join("link")).unwrap();
+    let volumes = Arc::new(HostVolumes::new(machine.env().clone(), root.path().to_owned()));
+    let host = Host { volumes, ..host(&machine, Arc::new(Away)) };
+    let folders = [("v".to_owned(), volume)].into();
+    for (path, key, optional, expected) in [
+        ("env", "K", false, Ok("A=inside B=inside!")),
+        ("/env", "K", false, Ok("A=inside B=inside!")),
+        ("env", "L", true, Ok("B=$(A)!")),
+        ("none", "K", true, Ok("B=$(A)!")),
+        (
+            "env",
+            "L",
+            false,
+            Err("env A: file \"env\" of volume \"v\": it has no value for key \"L\""),
+        ),
+        ("none", "K", false, Err("it does not exist")),
+        ("link", "K", true, Err("it leads out of the volume")),
+        (".", "K", true, Err("it is no regular file")),
+        ("long", "K", true, Err("it has more than 1048576 bytes")),
+    ] {
+        let from = json!({ "volumeName": "v", "path": path, "key": key, "optional": optional });
+        let env = json!([{ "name": "A", "valueFrom": { "fileKeyRef": from } }, { "name": "B", "value": "$(A)!" }]);
+        let pod =
+            json!({ "metadata": {}, "spec": { "containers": [{ "name": "a", "env": env }] } });
+        let pod = crate::spec::parse(pod.to_string().as_bytes()).unwrap();
+        let container = &pod.spec.containers[0];
+        let read = machine.block_on(env_files::read(&host, container, &folders)).unwrap();
+        let got = read.map(|file_keys| {
+            let fetched = Fetched { file_keys, ..Fetched::default() };
+            let known = PodReferences { pod: &pod, facts: &host.config.facts, fetched: &fetched };
+            let all = environment(&pod, container, &[], &known).unwrap();
+            all.iter().map(|(name, it)| format!("{name}={it}")).collect::<Vec<_>>().join(" ")
+        });
+        match (got, expected) {
+            (Ok(got), Ok(expected)) => assert_eq!(got, expected, "{path}"),
+            (Err(why), Err(cause)) => assert!(why.ends_with(cause), "{why}"),
+            (other, _) => panic!("{path}: {other:?}"),
+        }
+    }
+}
