@@ -1,7 +1,7 @@
 //! Whether this node takes a pod: the last word, after the scheduler's. Pure.
 //!
 //! Upstream: kubelet lifecycle predicates. A pod that is refused is `Failed` with reason `OutOfcpu`, `OutOfmemory`,
-//! `OutOfpods`, `NodePorts` or `SysctlForbidden`; its owner makes another one.
+//! `OutOfpods`, `NodePorts`, `SysctlForbidden`, `PodOSNotSupported` or `AppArmor`; its owner makes another one.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use kactor_protocol::node::ObjectChange;
 use kactor_protocol::time::Timestamp;
 use serde_json::{Value, json};
 
+use crate::container_spec::annotated_apparmor;
 use crate::machine::Doom;
 use crate::node_object::PODS_MAX;
 use crate::spec::{Container, Pod, Resources};
@@ -86,6 +87,7 @@ pub fn has_ended(status: &Value) -> bool {
 
 /// Takes the pod, or says why not. `others` are the node's other pods.
 pub fn admit(pod: &Pod, others: &[&Pod], allocatable: Taken) -> Result<(), Doom> {
+    admit_system(pod)?;
     sysctls::admit(pod)?;
     let sum = others.iter().map(|it| taken(it)).fold(Taken::default(), Taken::plus);
     admit_amounts(pod, sum, allocatable)?;
@@ -95,6 +97,27 @@ pub fn admit(pod: &Pod, others: &[&Pod], allocatable: Taken) -> Result<(), Doom>
         return Err(Doom { reason: "NodePorts".to_owned(), message: message.to_owned() });
     }
     Ok(())
+}
+
+/// What the pod asks of the node's operating system. The scheduler looks at none of it.
+fn admit_system(pod: &Pod) -> Result<(), Doom> {
+    let refused = |reason: &str, why: String| {
+        Err(Doom { reason: reason.to_owned(), message: format!("Pod was rejected: {why}") })
+    };
+    if let Some(os) = pod.spec.os.as_ref().filter(|it| it.name != "linux") {
+        let why = format!("spec.os.name is {}, and this node runs linux", os.name);
+        return refused("PodOSNotSupported", why);
+    }
+    let mut profiles = pod.spec.all_containers().filter_map(|it| annotated_apparmor(pod, it));
+    match profiles.find(|(_, profile)| *profile != "unconfined") {
+        Some((key, profile)) => refused(
+            "AppArmor",
+            format!(
+                "annotation {key} is {profile:?}, and this node honours no profile but \"unconfined\""
+            ),
+        ),
+        None => Ok(()),
+    }
 }
 
 /// A port of the node: its address, protocol and number.
@@ -204,6 +227,24 @@ mod tests {
             (r#"{"limits":{"cpu":"1"},"requests":{"cpu":"500m"}}"#, 550),
         ] {
             assert_eq!(taken(&pod(&spec(own))).cpu_milli, expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn another_system_and_a_profile_in_an_annotation_are_refused_by_name() {
+        const KEY: &str = "container.apparmor.security.beta.kubernetes.io/a";
+        for (os, profile, expected) in [
+            ("linux", "", None),
+            ("linux", "unconfined", None),
+            ("windows", "", Some(("PodOSNotSupported", "spec.os.name is windows"))),
+            ("linux", "localhost/strict", Some(("AppArmor", KEY))),
+            ("linux", "runtime/default", Some(("AppArmor", KEY))),
+        ] {
+            let mut pod = pod(&format!(r#""containers":[{{"name":"a"}}],"os":{{"name":"{os}"}}"#));
+            pod.metadata.annotations.insert(KEY.to_owned(), profile.to_owned());
+            let doom = admit(&pod, &[], Taken { pods: 1, ..Taken::default() }).err();
+            assert_eq!(doom.as_ref().map(|it| it.reason.as_str()), expected.map(|it| it.0));
+            assert!(doom.zip(expected).is_none_or(|(doom, it)| doom.message.contains(it.1)));
         }
     }
 

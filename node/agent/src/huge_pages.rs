@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kactor_objects::quantity::{self, Quantity};
 use kactor_volumes::plan::{Source, Volume};
 
-use crate::spec::{Container, Pod};
+use crate::spec::{Pod, Resources};
 
 /// Resources are named by it and the size of a page: `hugepages-2Mi`.
 pub const PREFIX: &str = "hugepages-";
@@ -31,8 +31,8 @@ pub fn choose(pod: &Pod, volumes: &mut [Volume]) {
 }
 
 /// Bytes by the size of a page, as cgroups name it: `2MB`.
-pub fn limits(container: &Container) -> BTreeMap<String, i64> {
-    let limits = container.resources.limits.iter();
+pub fn limits(resources: &Resources) -> BTreeMap<String, i64> {
+    let limits = resources.limits.iter();
     let limits = limits.filter_map(|(name, it)| {
         let page: Quantity = name.strip_prefix(PREFIX)?.parse().ok()?;
         Some((in_cgroups(page.value()), quantity::of_json(it).ok()?.value()))
@@ -68,7 +68,7 @@ mod tests {
                 {{"name":"a","resources":{{"limits":{{{limits_of_it}}}}}}}]}}}}"#
             );
             let pod = crate::spec::parse(text.as_bytes()).unwrap();
-            let found = limits(&pod.spec.containers[0]);
+            let found = limits(&pod.spec.containers[0].resources);
             let found: Vec<(&str, i64)> = found.iter().map(|(it, n)| (it.as_str(), *n)).collect();
             assert_eq!(found, expected);
             let source = Source::HugePages { page: String::new() };

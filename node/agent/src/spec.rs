@@ -116,8 +116,7 @@ pub struct PodSpec {
     pub readiness_gates: Vec<ReadinessGate>,
     #[serde(default, rename = "schedulingGates")]
     _gates: Ignored,
-    #[serde(default, rename = "os")]
-    _os: Ignored, // The scheduler keeps pods of another system away.
+    pub os: Option<PodOs>,
     /// `false`: root in the pod is nobody on the host.
     #[serde(default = "yes")]
     pub host_users: bool,
@@ -144,6 +143,12 @@ impl PodSpec {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PodOs {
+    pub name: String,
+}
+
 /// A field that is honoured elsewhere. Equal to every other one, so that it never wakes a pod's actor.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ignored;
@@ -153,6 +158,8 @@ impl PartialEq for Ignored {
         true
     }
 }
+
+impl Eq for Ignored {}
 
 impl<'de> Deserialize<'de> for Ignored {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -237,6 +244,9 @@ pub struct PodSecurityContext {
     /// How volumes are labelled; all that there is to it comes with `seLinuxOptions`.
     #[serde(rename = "seLinuxChangePolicy")]
     _se_linux_change: Ignored,
+    /// For nodes with Windows alone, in manifests that serve both systems.
+    #[serde(rename = "windowsOptions")]
+    _windows: Ignored,
 }
 
 /// Whether the groups that the image gives its user count, too.
@@ -634,6 +644,9 @@ pub struct SecurityContext {
     pub app_armor_profile: Option<AppArmorProfile>,
     pub se_linux_options: Option<SeLinuxOptions>,
     pub proc_mount: Option<String>,
+    /// For nodes with Windows alone, in manifests that serve both systems.
+    #[serde(rename = "windowsOptions")]
+    _windows: Ignored,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

@@ -49,6 +49,8 @@ fn values_that_ask_for_nothing_are_taken_and_those_that_ask_for_more_are_refused
     mount("Enabled").unwrap();
     context(r#""supplementalGroupsPolicy":"Strict","seLinuxChangePolicy":"Recursive""#).unwrap();
     context(r#""appArmorProfile":{"type":"Unconfined"}"#).unwrap();
+    let windows = r#""securityContext":{"windowsOptions":{"runAsUserName":"ContainerUser"}}"#;
+    read(&format!(r#"{{"containers":[{{"name":"a",{windows}}}],{windows}}}"#)).unwrap();
     for (refused, field) in [
         (mount("OfLaterReleases"), "recursiveReadOnly"),
         (context(r#""appArmorProfile":{"type":"RuntimeDefault"}"#), "appArmorProfile"),
