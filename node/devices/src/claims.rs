@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Times;
 use crate::messages::{
-    ClaimName, ClaimsRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesResponse,
+    CdiDevice, ClaimName, ClaimsRequest, NodePrepareResourcesResponse,
+    NodeUnprepareResourcesResponse,
 };
+use crate::pod_resources::messages::{ClaimResource, DynamicResource};
 
 /// What a driver says that it speaks.
 const SERVICE: &str = "v1.DRAPlugin";
@@ -54,6 +56,9 @@ struct HeldClaim {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Prepared {
+    driver: String,
+    pool: String,
+    device: String,
     /// Empty: all of the claim.
     requests: Vec<String>,
     cdi_devices: Vec<String>,
@@ -163,12 +168,13 @@ impl Claims {
             let mut answer: NodePrepareResourcesResponse = self.call(driver, METHOD, name).await?;
             let said = answer.claims.remove(&claim.uid).ok_or_else(|| skipped(METHOD))?;
             check(METHOD, &claim.name, &said.error)?;
-            devices.extend(
-                said.devices.into_iter().map(|it| Prepared {
-                    requests: it.request_names,
-                    cdi_devices: it.cdi_device_ids,
-                }),
-            );
+            devices.extend(said.devices.into_iter().map(|it| Prepared {
+                driver: driver.clone(),
+                pool: it.pool_name,
+                device: it.device_name,
+                requests: it.request_names,
+                cdi_devices: it.cdi_device_ids,
+            }));
         }
         self.book.prepare(|it| it.0.entry(claim.uid.clone()).or_default().devices = Some(devices));
         Ok(())
@@ -195,6 +201,26 @@ impl Claims {
             let named =
                 devices.iter().filter(is_meant).flat_map(|it| it.cdi_devices.iter().cloned());
             Ok(named.collect())
+        })
+    }
+
+    /// The claims that a pod calls so, each with all devices that its drivers have named.
+    pub(crate) fn prepared(&self, pod: &str, aliases: &BTreeSet<String>) -> Vec<DynamicResource> {
+        let resource = |it: &Prepared| ClaimResource {
+            cdi_devices: it.cdi_devices.iter().map(|it| CdiDevice { name: it.clone() }).collect(),
+            driver_name: it.driver.clone(),
+            pool_name: it.pool.clone(),
+            device_name: it.device.clone(),
+        };
+        let is_named =
+            |it: &&HeldClaim| it.pods.get(pod).is_some_and(|it| !it.is_disjoint(aliases));
+        self.book.look(|held| {
+            let claims = held.0.values().filter(is_named).map(|it| DynamicResource {
+                claim_name: it.name.clone(),
+                claim_namespace: it.namespace.clone(),
+                claim_resources: it.devices.iter().flatten().map(resource).collect(),
+            });
+            claims.collect()
         })
     }
 

@@ -2,17 +2,19 @@
 //!
 //! `stock` follows plugins and gives their devices to containers; `claims` has the drivers of dynamic resources prepare what the
 //! scheduler allocated. Both write down what pods have, so that the next start takes it up (`ledger`). What the API says of
-//! pods and claims is the agent's business, and so is what becomes of a container's `Equipment`.
+//! pods and claims is the agent's business, and so is what becomes of a container's `Equipment`. `pod_resources` tells other
+//! programs who has what.
 
 mod claims;
 mod equipment;
 mod ledger;
 pub mod messages;
+pub mod pod_resources;
 mod shelf;
 mod stock;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +45,8 @@ impl Default for Times {
 pub struct Devices {
     pub stock: Arc<Stock>,
     pub claims: Arc<Claims>,
+    /// The folder where others ask who has what.
+    pod_resources: PathBuf,
 }
 
 impl Devices {
@@ -53,6 +57,6 @@ impl Devices {
             Stock::start(env, &root.join("device-plugins"), &own.join("devices.json"), times)?;
         let claims =
             Claims::start(env, &root.join("plugins_registry"), &own.join("claims.json"), times)?;
-        Ok(Self { stock, claims })
+        Ok(Self { stock, claims, pod_resources: root.join(pod_resources::FOLDER) })
     }
 }

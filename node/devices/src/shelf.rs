@@ -43,7 +43,7 @@ impl Shelf {
         Count { capacity: count(self.devices.len()), allocatable: count(self.healthy().count()) }
     }
 
-    fn healthy(&self) -> impl Iterator<Item = &String> {
+    pub fn healthy(&self) -> impl Iterator<Item = &String> {
         self.devices.iter().filter(|(_, is_well)| **is_well).map(|(id, _)| id)
     }
 

@@ -92,6 +92,21 @@ impl Stock {
         self.book.look(Ledger::pods)
     }
 
+    /// The resource and id of each device of a container.
+    pub(crate) fn of(&self, pod: &str, container: &str) -> Vec<(String, String)> {
+        self.book.look(|ledger| {
+            let given = ledger.of(pod, container);
+            given.flat_map(|it| it.ids.iter().map(|id| (it.resource.clone(), id.clone()))).collect()
+        })
+    }
+
+    /// The resource and id of each device that is well, whoever has it.
+    pub(crate) fn healthy(&self) -> Vec<(String, String)> {
+        let shop = self.shop();
+        let shelves = shop.shelves.iter();
+        shelves.flat_map(|(name, it)| it.healthy().map(|id| (name.clone(), id.clone()))).collect()
+    }
+
     fn shop(&self) -> MutexGuard<'_, Shop> {
         self.shop.lock().unwrap_or_else(PoisonError::into_inner)
     }

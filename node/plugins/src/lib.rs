@@ -14,5 +14,5 @@ pub mod versioned;
 
 pub use call::{CallError, Plugin};
 pub use frame::{Code, MESSAGE_BYTES_MAX};
-pub use serve::{Answered, Teller, listen_anew, serve};
+pub use serve::{Answered, Teller, listen_anew, serve, serve_later};
 pub use turns::Turns;

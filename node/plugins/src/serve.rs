@@ -92,6 +92,16 @@ pub async fn serve<F>(env: Env, listener: UnixListener, answer: F)
 where
     F: Fn(&str, Bytes) -> Answered + Send + Sync + 'static,
 {
+    let at_once = move |method: String, request| std::future::ready(answer(&method, request));
+    serve_later(env, listener, at_once).await;
+}
+
+/// As `serve`, for answers that have to be asked for elsewhere.
+pub async fn serve_later<F, A>(env: Env, listener: UnixListener, answer: F)
+where
+    F: Fn(String, Bytes) -> A + Send + Sync + 'static,
+    A: Future<Output = Answered> + Send + 'static,
+{
     let answer = Arc::new(answer);
     while let Ok((stream, _)) = listener.accept().await {
         let answer = answer.clone();
@@ -100,10 +110,11 @@ where
             async move {
                 let method = request.uri().path().to_owned();
                 let body = Limited::new(request.into_body(), MESSAGE_BYTES_MAX).collect().await;
+                let body = body.map_err(|it| it.to_string());
                 let answered = match body {
-                    Ok(body) => answer(&method, body.to_bytes()),
+                    Ok(body) => answer(method, body.to_bytes()).await,
                     Err(why) => {
-                        let end = (Code::INVALID_ARGUMENT, why.to_string());
+                        let end = (Code::INVALID_ARGUMENT, why);
                         Answered { end, ..Answered::many().1 }
                     }
                 };

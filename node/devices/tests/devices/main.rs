@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
 
 mod plugin;
+mod pod_resources;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

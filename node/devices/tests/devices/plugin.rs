@@ -212,7 +212,8 @@ impl DraState {
                             true => vec![format!("{DRIVER}/x={uid}-{request}")],
                             false => Vec::new(),
                         },
-                        ..PreparedDevice::default()
+                        pool_name: "pool".to_owned(),
+                        device_name: request.to_owned(),
                     };
                     let devices = vec![device("one"), device("two")];
                     let said = NodePrepareResourceResponse { devices, error };
