@@ -43,6 +43,7 @@ mod notify_gone;
 mod orphans;
 mod own_status;
 mod plugged;
+pub(crate) mod residents;
 
 /// How often a node says that it lives.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);

@@ -17,6 +17,7 @@ use kactor_runtime::watch;
 use kactor_runtime::{ActorRef, ActorSystem, Child, StartError};
 
 use crate::agent_actor::AgentActor;
+use crate::agent_actor::residents::tell_pod_resources;
 use crate::hollow::HollowPorts;
 use crate::host_addresses::HostAddresses;
 use crate::node_object::Machine;
@@ -147,6 +148,7 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
     }
     let agent = {
         let name = actor_name(AGENT, beside.as_deref());
+        tell_pod_resources(system, &name, &host);
         let of = system.clone();
         let row = Child::new(name.clone(), Lane::Node).mailbox(AGENT_MAILBOX);
         system.start(row, move || {

@@ -1,8 +1,10 @@
 //! The static policy: twelve processors, of which 0 and 6 are reserved.
 
+use kactor_devices::pod_resources::{ResidentContainer, Roster};
 use kactor_drivers::spec::NO_QUOTA;
 
 use super::*;
+use crate::agent_actor::residents::AgentRoster;
 use crate::cpu_policy::Alignment;
 use crate::cpu_policy::tests::{rules, set};
 
@@ -77,5 +79,38 @@ fn a_later_life_of_the_node_keeps_what_was_given_but_to_pods_that_are_gone() {
         runs_on(&node, "new", "1-2,4-5,7-8,10-11").await;
         runs_on(&node, "part", "0,6").await;
         runs_on(&node, "stays", "3,9").await;
+    });
+}
+
+#[test]
+fn who_asks_for_pod_resources_hears_of_pods_that_live_with_their_processors() {
+    with_driver(async |env, driver| {
+        let asked = async |node: &Node| {
+            let (system, agent) = (node.system.clone(), AGENT.to_owned());
+            AgentRoster { system, agent, cpus: set("1") }.pods().await
+        };
+        let why = asked(&Node::unfed(&env, &driver, care())).await.unwrap_err();
+        assert!(why.contains("has not got its pods"), "{why}");
+
+        let (mut own, mut meshed) = (guaranteed("own", "2"), guaranteed("meshed", "100m"));
+        meshed["spec"]["initContainers"] = json!([
+            { "name": "init", "image": "i" },
+            { "name": "proxy", "image": "i", "restartPolicy": "Always",
+              "resources": { "claims": [{ "name": "nic" }] } },
+        ]);
+        let mut node = Node::start(&env, &driver, care(), &[own.clone(), meshed]).await;
+        runs_on(&node, "own", "3,9").await;
+        let pods = asked(&node).await.unwrap();
+        let containers = pods.iter().flat_map(|pod| {
+            let shown = |it: &ResidentContainer| {
+                format!("{} {} [{}] {:?}", pod.name, it.name, it.cpus, it.claims)
+            };
+            pod.containers.iter().map(shown).collect::<Vec<_>>()
+        });
+        let expected = [r#"meshed proxy [] {"nic"}"#, "meshed main [] {}", "own main [3,9] {}"];
+        assert_eq!(containers.collect::<Vec<_>>(), expected);
+        own["status"] = json!({ "phase": "Failed" });
+        node.give(&own).await;
+        assert_eq!(asked(&node).await.unwrap(), pods[..1]);
     });
 }
