@@ -71,7 +71,7 @@ pub fn take_ephemeral_containers(new: &mut Value, old: &Value) {
 pub const RESIZE: SubresourceStrategy = SubresourceStrategy {
     prepare: |new, old| {
         let wished = new.clone();
-        keep_all_but(new, old, &[]);
+        keep_all_but(new, old, &["spec.resources"]);
         for list in ["spec.containers", "spec.initContainers"] {
             for container in tree::each_mut(new, list) {
                 let name = tree::text(container, "name").to_owned();

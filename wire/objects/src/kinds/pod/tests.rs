@@ -116,6 +116,21 @@ fn a_resize_changes_cpu_and_memory_alone() {
 }
 
 #[test]
+fn a_resize_of_a_pods_own_resources_is_refused_and_not_passed_over() {
+    let with = |cpu: &str| {
+        let mut pod = minimal();
+        pod["spec"]["resources"] = json!({"requests": {"cpu": cpu}});
+        defaulted(pod)
+    };
+    for (cpu, is_refused) in [("1", false), ("2", true)] {
+        let (mut new, old) = (with(cpu), with("1"));
+        (RESIZE.prepare)(&mut new, &old);
+        let said = printed(&(RESIZE.validate)(&new, &old));
+        assert_eq!(said.starts_with("spec.resources: Forbidden"), is_refused, "{said}");
+    }
+}
+
+#[test]
 fn a_negative_grace_period_is_one_second_and_has_room_for_a_sleep() {
     let mut pod = minimal();
     pod["spec"]["terminationGracePeriodSeconds"] = json!(-5);

@@ -309,6 +309,10 @@ pub(super) fn validate_resize(new: &Value, old: &Value) -> Vec<FieldError> {
             }
         }
     }
+    if tree::at(new, "spec.resources") != tree::at(old, "spec.resources") {
+        let why = "kactor resizes containers, not the pod's own resources: make the pod anew";
+        errors.push(FieldError::forbidden(Path::new("spec").child("resources"), why));
+    }
     if super::qos_class(new) != super::qos_class(old) {
         let why = "Pod QOS Class may not change as a result of resizing";
         errors.push(FieldError::invalid(Path::new("spec"), super::qos_class(new), why));
