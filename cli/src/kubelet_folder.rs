@@ -7,22 +7,25 @@ use std::path::Path;
 /// Where plugins look for a kubelet.
 pub const USUAL: &str = "/var/lib/kubelet";
 /// What a node makes there.
-const FOLDERS: [&str; 4] = ["device-plugins", "plugins", "plugins_registry", "pods"];
-const SOCKET: &str = "device-plugins/kubelet.sock";
+const FOLDERS: [&str; 5] =
+    ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
+const SOCKETS: [&str; 2] = ["device-plugins/kubelet.sock", "pod-resources/kubelet.sock"];
 
 /// Removes it if it holds only what a node made, and no node listens there.
 pub fn remove_unused(root: &Path) {
-    let socket = root.join(SOCKET);
+    let sockets = SOCKETS.map(|it| root.join(it));
     let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
     let is_ours = |it: fs::DirEntry| {
         FOLDERS.iter().any(|name| it.file_name() == *name)
-            && entries(&it.path()).all(|it| it.path() == socket)
+            && entries(&it.path()).all(|it| sockets.contains(&it.path()))
     };
-    if !entries(root).all(is_ours) || UnixStream::connect(&socket).is_ok() {
+    if !entries(root).all(is_ours) || sockets.iter().any(|it| UnixStream::connect(it).is_ok()) {
         return;
     }
     // Who comes meanwhile keeps what is not empty.
-    let _ = fs::remove_file(&socket);
+    for socket in sockets {
+        let _ = fs::remove_file(socket);
+    }
     for folder in FOLDERS {
         let _ = fs::remove_dir(root.join(folder));
     }
@@ -35,6 +38,8 @@ mod tests {
 
     use super::*;
 
+    const SOCKET: &str = SOCKETS[0];
+
     #[test]
     fn it_stays_while_a_node_listens_or_others_have_files_in_it() {
         let temp = tempfile::tempdir().unwrap();
@@ -46,6 +51,7 @@ mod tests {
         assert!(is_whole());
         // A file in its place refuses as a socket does whose node is gone.
         drop(node);
+        fs::write(root.join(SOCKETS[1]), "").unwrap();
         fs::remove_file(root.join(SOCKET)).unwrap();
         fs::write(root.join(SOCKET), "").unwrap();
         for others in ["config.yaml", "plugins/driver.sock"] {
