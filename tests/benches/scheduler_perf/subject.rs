@@ -20,6 +20,7 @@ use crate::plane::Plane;
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Before a refusal for now is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
+const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
 #[derive(Clone, Copy)]
 pub enum Whose {
@@ -123,6 +124,16 @@ impl Subject {
     pub fn keep_alive(&self, nodes: &[String]) {
         if let Some(plane) = self.own() {
             plane.keep_alive(nodes);
+        }
+    }
+
+    /// New nodes bear `not-ready` until kactor's controller has seen them; the peer is started without that plugin.
+    pub async fn until_untainted(&self) {
+        let Some(store) = self.store() else { return };
+        let is_tainted = |node: &[u8]| String::from_utf8_lossy(node).contains(NOT_READY);
+        let nodes = || store.range("//nodes/", None, usize::MAX, None).expect("it is the newest");
+        while nodes().items.iter().any(|it| is_tainted(&it.value.body)) {
+            self.env.sleep(10 * PAUSE).await;
         }
     }
 
