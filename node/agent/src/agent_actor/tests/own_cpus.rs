@@ -99,7 +99,7 @@ fn who_asks_for_pod_resources_hears_of_pods_that_live_with_their_processors() {
               "resources": { "claims": [{ "name": "nic" }] } },
         ]);
         let mut node = Node::start(&env, &driver, care(), &[own.clone(), meshed]).await;
-        runs_on(&node, "own", "3,9").await;
+        runs_on(&node, "own", "1,7").await;
         let pods = asked(&node).await.unwrap();
         let containers = pods.iter().flat_map(|pod| {
             let shown = |it: &ResidentContainer| {
@@ -107,7 +107,7 @@ fn who_asks_for_pod_resources_hears_of_pods_that_live_with_their_processors() {
             };
             pod.containers.iter().map(shown).collect::<Vec<_>>()
         });
-        let expected = [r#"meshed proxy [] {"nic"}"#, "meshed main [] {}", "own main [3,9] {}"];
+        let expected = [r#"meshed proxy [] {"nic"}"#, "meshed main [] {}", "own main [1,7] {}"];
         assert_eq!(containers.collect::<Vec<_>>(), expected);
         own["status"] = json!({ "phase": "Failed" });
         node.give(&own).await;
