@@ -26,9 +26,9 @@ const UNDISTURBED_MAX: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub struct Endpoints {
     newest: Revision,
-    /// Those that have an address of their own, by uid.
+    /// Those that have an address, by uid.
     pods: BTreeMap<Arc<str>, Pod>,
-    /// The uids of the pods that have an address.
+    /// The uids of the pods that have an address of their own.
     holders: BTreeMap<String, BTreeSet<Arc<str>>>,
     /// Endpoints of managed slices: address and the uid of the pod that is meant.
     slices: BTreeMap<Key, Vec<(String, String)>>,
@@ -93,8 +93,7 @@ impl Endpoints {
     fn pod_changed(&mut self, change: &SeenChange, seen: &Seen) {
         let object = change.after();
         let ended = matches!(tree::text(object, "status.phase"), "Succeeded" | "Failed");
-        let has_own = !object.is_null() && !ended && !tree::is_true(object, "spec.hostNetwork");
-        let addresses = if has_own { addresses(object) } else { Vec::new() };
+        let addresses = if ended { Vec::new() } else { addresses(object) };
         let uid: Arc<str> = match object.is_null() {
             true => meta::uid(change.before()).into(),
             false => meta::uid(object).into(),
@@ -107,7 +106,8 @@ impl Endpoints {
         for address in before {
             leave(&mut self.holders, address, &uid);
         }
-        for address in &addresses {
+        // One in its host's network shares the address, and takes it from nobody.
+        for address in addresses.iter().filter(|_| !tree::is_true(object, "spec.hostNetwork")) {
             self.holders.entry(address.clone()).or_default().insert(uid.clone());
         }
         match addresses.is_empty() {
@@ -230,6 +230,16 @@ mod tests {
 
     fn tick(bench: &mut Bench<Endpoints>) -> Result<(), Broken> {
         bench.put("//configmaps/d/x", json!({"n": bench.at.as_millis() as u64}))
+    }
+
+    #[test]
+    fn a_pod_in_its_hosts_network_has_the_hosts_address() {
+        let mut bench = Bench::new(Endpoints::default());
+        let body = json!({"spec": {"hostNetwork": true}, "status": {"podIP": "192.0.2.1"}});
+        bench.put("//pods/d/a", body).unwrap();
+        slice(&mut bench, "a", "192.0.2.1").unwrap();
+        let picture = bench.picture(&["h1"]);
+        bench.oracle.end(&picture).unwrap();
     }
 
     #[test]
