@@ -38,6 +38,7 @@ mod victims;
 mod worker;
 
 pub use client::{Answer, Client, ClientError};
+pub(crate) use control::ROOT_CA;
 pub use control::{ControlHost, Joined};
 pub use seams::{Seams, Untouched};
 pub use worker::WorkerHost;

@@ -8,11 +8,14 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kactor_protocol::ids::{Reign, Revision};
 use kactor_protocol::store::{Committed, Key, Propose, ProposeError};
 use kactor_state::{Applied, Change, ClusterState, Command, Outcome, RangeSum, Stored};
 use kactor_store::{WatchClosed, WatchItem};
 use serde_json::Value;
+
+use crate::oracles::duties::Objects;
 
 /// Finalizers that begin so belong to simulated clients, which say when they take one off.
 pub const HELD: &str = "held.kactor.dev/";
@@ -173,6 +176,9 @@ pub struct Picture {
     pub objects: Vec<Stored>,
     /// Nodes whose hosts run and are cut off from nobody.
     pub nodes_up: BTreeSet<Arc<str>>,
+    /// The bodies of Secrets, which are encrypted in `objects`.
+    pub opened: BTreeMap<Key, Bytes>,
+    pub(crate) read: OnceLock<Objects>,
 }
 
 /// A control host at the end.

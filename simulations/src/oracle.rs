@@ -28,6 +28,11 @@ pub trait Oracle: Send {
         true
     }
 
+    /// Whether something that it is owed may still come. Asked again and again before the end, which waits for it while it can.
+    fn awaits(&mut self, _: &Picture) -> bool {
+        false
+    }
+
     /// Once, when faults have ended and the cluster had its time to converge.
     fn end(&mut self, _: &Picture) -> Result<(), Broken> {
         Ok(())
@@ -148,6 +153,13 @@ impl Witness {
                 it.is_asked = false;
             }
         }
+    }
+
+    /// Whether any oracle still waits for something. Each is asked: it keeps since when.
+    pub fn awaits(&self, picture: &Picture) -> bool {
+        let mut inner = self.locked();
+        let asked = inner.oracles.iter_mut().filter(|it| it.is_asked);
+        asked.fold(false, |any, it| any | it.oracle.awaits(picture))
     }
 
     /// Asks all oracles once more, with the cluster as it is at the end.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kactor_objects::tree;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
+use kactor_state::Command;
 use serde_json::Value;
 
 use crate::events::{Picture, Seen, SeenChange, SimEvent};
@@ -18,9 +19,11 @@ pub mod convergence;
 pub mod cron_times;
 pub mod daemon_pods;
 pub mod deposed;
+pub mod duties;
 pub mod endpoints;
 pub mod equal_states;
 pub mod finalizers;
+pub mod given_once;
 pub mod job_indexes;
 pub mod kept_dependents;
 pub mod linearizable;
@@ -51,6 +54,7 @@ pub use deposed::Deposed;
 pub use endpoints::Endpoints;
 pub use equal_states::EqualStates;
 pub use finalizers::Finalizers;
+pub use given_once::GivenOnce;
 pub use job_indexes::JobIndexes;
 pub use kept_dependents::KeptDependents;
 pub use linearizable::Linearizable;
@@ -108,12 +112,13 @@ pub fn of_the_cluster() -> Vec<Box<dyn Oracle>> {
         Box::new(Volumes::default()),
         Box::new(ScaledInBounds::default()),
         Box::new(Tolerations::default()),
+        Box::new(GivenOnce::default()),
         Box::new(Convergence),
     ]
 }
 
 pub fn all() -> Vec<Box<dyn Oracle>> {
-    of_the_store().into_iter().chain(of_the_cluster()).collect()
+    of_the_store().into_iter().chain(of_the_cluster()).chain(duties::all()).collect()
 }
 
 /// The changes that no host had applied before: hosts are compared by `log_matching`, all else looks at the first one.
@@ -125,6 +130,12 @@ fn fresh<'a>(newest: &mut Revision, seen: &'a Seen) -> &'a [SeenChange] {
         *newest = last.revision();
     }
     changes
+}
+
+/// Whether a leader's actor asked for it, and no user.
+fn is_leaders(seen: &Seen) -> bool {
+    let SimEvent::Applied(entry) = &seen.event else { return false };
+    matches!(&entry.command, Some(Command::Transact { propose, .. }) if propose.reign.is_some())
 }
 
 /// All objects of a resource as they are at the end.

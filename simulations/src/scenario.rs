@@ -49,6 +49,7 @@ pub const READY: &[(&str, &str)] = &[
     ("owners", include_str!("../scenarios/owners.yaml")),
     ("volumes", include_str!("../scenarios/volumes.yaml")),
     ("tolerations", include_str!("../scenarios/tolerations.yaml")),
+    ("controllers", include_str!("../scenarios/controllers.yaml")),
     ("leader-lost", include_str!("../scenarios/leader-lost.yaml")),
     ("partition", include_str!("../scenarios/partition.yaml")),
     ("slow-and-full-disks", include_str!("../scenarios/slow-and-full-disks.yaml")),

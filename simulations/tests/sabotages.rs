@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
 
 mod disk;
+mod idle;
 mod replica;
 mod store;
 mod texts;
@@ -283,6 +284,13 @@ const TABLE: &[Sabotage] = &[
         scenario: LOST,
         n_seeds: 1,
         seams: || Rc::new(Sabotaged::deciding(Decide::OldTaints)),
+    },
+    Sabotage {
+        name: "give all nodes the same range",
+        caught_by: "given-to-one-node",
+        scenario: CALM,
+        n_seeds: 1,
+        seams: || Rc::new(Sabotaged::deciding(Decide::OneRange)),
     },
 ];
 

@@ -47,6 +47,7 @@ scenarios! {
     owners = "owners",
     volumes = "volumes",
     tolerations = "tolerations",
+    controllers = "controllers",
     leader_lost = "leader-lost",
     partition = "partition",
     slow_and_full_disks = "slow-and-full-disks",

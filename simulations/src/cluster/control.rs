@@ -19,6 +19,7 @@ use kactor_control::outlook::Outlook;
 use kactor_control::{ControlPlane, HostsSetup, ServedAt, Settings, bootstrap, start_hosts};
 use kactor_controllers::cluster_dns::ClusterDns;
 use kactor_controllers::node_ipam::CidrRange;
+use kactor_controllers::start::BeforePass;
 use kactor_gateway::{Gateway, GatewayConfig, Limits};
 use kactor_protocol::cluster::{NewPlace, Rejoin, Replace};
 use kactor_protocol::ids::ReplicaId;
@@ -59,6 +60,9 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const RESERVE_BYTES: u64 = 4 << 20;
 /// A key like any other; in a simulation nobody is kept from reading it.
 const TOKEN_KEY: &[u8] = include_bytes!("token.key.p8");
+/// What stands for the cluster's authority, and for every certificate that it signs: no simulated host speaks TLS.
+pub(crate) const ROOT_CA: &str = "simulated";
+const SIGNED: &str = include_str!("signed.pem");
 
 /// Between the end of a process by itself and its next start, as a service manager waits.
 const START_AGAIN: Duration = Duration::from_secs(5);
@@ -289,7 +293,7 @@ impl ControlHost {
                 host: self.id.clone(),
                 own: api.config().endpoint,
             },
-            settings: settings(&api),
+            settings: settings(&api, self.around.seams.before_pass(self.id.as_str())),
             outlook: Outlook::default(),
         };
         let is_ready = ready.clone();
@@ -614,14 +618,14 @@ async fn tell_leading(store: Store, observer: Observer) {
 /// Most objects that are looked at together.
 const ROWS_MAX: usize = 100_000;
 
-fn settings(api: &Api) -> Settings {
+fn settings(api: &Api, before_pass: Option<BeforePass>) -> Settings {
     let range: &ServiceRange = &api.config().service_range;
     Settings {
         pod_cidr: CidrRange::parse(PODS).expect("the range is a constant"),
-        root_ca: "simulated".to_owned(),
+        root_ca: ROOT_CA.to_owned(),
         cluster_dns: ClusterDns { address: range.dns() },
-        before_pass: None,
-        sign: None,
+        before_pass,
+        sign: Some(Arc::new(|_| Ok(SIGNED.to_owned()))),
         scheduler: Default::default(),
     }
 }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use kactor_controllers::start::BeforePass;
 use kactor_replica::applied::AppliedStore;
 use kactor_runtime::Transport;
 use kactor_runtime::env::Disk;
@@ -32,6 +33,11 @@ pub trait Seams {
     /// Between a control host's API and the store: the witness sees what this asks.
     fn decisions(&self, _host: &str, store: Store) -> Store {
         store
+    }
+
+    /// What a control host's controllers do before each pass: one that panics here has done nothing.
+    fn before_pass(&self, _host: &str) -> Option<BeforePass> {
+        None
     }
 
     /// What a watcher hears of an item.

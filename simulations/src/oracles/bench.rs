@@ -136,7 +136,7 @@ impl<O: Oracle> Bench<O> {
             at: self.at,
             hosts: hosts.iter().map(|it| ((*it).into(), host.clone())).collect(),
             objects: self.state.range("", None, usize::MAX, None).unwrap().items,
-            nodes_up: Default::default(),
+            ..Picture::default()
         }
     }
 }

@@ -12,10 +12,9 @@ use kactor_objects::references::controller_of;
 use kactor_objects::{meta, tree};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_state::Command;
 use serde_json::Value;
 
-use super::{DECIDED_MAX, fresh, is_ready};
+use super::{DECIDED_MAX, fresh, is_leaders, is_ready};
 use crate::events::{Seen, SeenChange, SimEvent};
 use crate::oracle::{Broken, Oracle};
 
@@ -164,12 +163,6 @@ impl Budgets {
         };
         alone + sets.iter().filter_map(|it| self.sets.get(*it)).map(size).sum::<i64>()
     }
-}
-
-/// Whether a leader's actor asked for it: it evicts nobody.
-fn is_leaders(seen: &Seen) -> bool {
-    let SimEvent::Applied(entry) = &seen.event else { return false };
-    matches!(&entry.command, Some(Command::Transact { propose, .. }) if propose.reign.is_some())
 }
 
 /// Healthy pods that must stay of `expected`; shares are rounded up, as upstream does for both fields.

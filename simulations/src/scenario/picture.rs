@@ -86,6 +86,11 @@ pub(super) fn picture(cluster: &SimCluster, at: Duration) -> Picture {
     }
     let page = cluster.best().and_then(|it| it.store()?.range("/", None, ROWS_MAX, None).ok());
     picture.objects = page.map(|it| it.items).unwrap_or_default();
+    if let Some(api) = cluster.best().and_then(|it| it.api_handle()) {
+        let secrets = picture.objects.iter().filter(|it| it.key.resource() == "secrets");
+        let opened = secrets.filter_map(|it| Some((it.key.clone(), api.open_stored(it)?)));
+        picture.opened = opened.collect();
+    }
     for worker in cluster.worker_hosts() {
         let mut control = together.iter();
         if worker.is_up() && control.any(|it| meets(cluster, worker.id(), it)) {

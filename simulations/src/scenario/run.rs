@@ -18,13 +18,14 @@ use super::sentence::Expectation;
 use crate::cluster::{Around, Consensus, Seams, SimCluster, Spec, Untouched};
 use crate::faults::{Fault, HostFault, TimedFault, inflict};
 use crate::oracle::{Broken, Oracle, Witness};
+use crate::oracles::duties::UNDONE_MAX;
 use crate::oracles::{self, Convergence};
 use crate::span::Shown;
 use crate::trace::Trace;
 use crate::workload::ask_on;
 use crate::world::World;
 
-/// Once the last step is over, everything has so long to come to what was asked for.
+/// `Setup::converge_max`, unless somebody has less patience.
 const CONVERGE_MAX: Duration = Duration::from_secs(900);
 /// How often expectations are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -43,6 +44,8 @@ pub struct Setup {
     pub seams: Rc<dyn Seams>,
     /// The run ends as soon as this oracle's promise is broken.
     pub until: Option<&'static str>,
+    /// Once the last step is over, everything has so long to come to what was asked for.
+    pub converge_max: Duration,
     /// Told again and again what goes on, for who waits.
     pub tell: Rc<dyn Fn(&str)>,
 }
@@ -50,7 +53,8 @@ pub struct Setup {
 impl Setup {
     pub fn new(scenario: Scenario, seed: u64) -> Self {
         let (consensus, seams) = (Consensus::default(), Rc::new(Untouched));
-        Self { scenario, seed, consensus, seams, until: None, tell: Rc::new(|_| {}) }
+        let (converge_max, tell) = (CONVERGE_MAX, Rc::new(|_: &str| {}));
+        Self { scenario, seed, consensus, seams, until: None, converge_max, tell }
     }
 }
 
@@ -224,7 +228,7 @@ impl Play<'_> {
     /// Waits until everything has come to what was asked for, and lets the oracles judge the end.
     async fn settle(&self) -> Vec<String> {
         let world = &self.cluster.world;
-        let (end, back) = (world.now() + CONVERGE_MAX, world.now() + BACK_MAX);
+        let (end, back) = (world.now() + self.setup.converge_max, world.now() + BACK_MAX);
         let look = || picture(self.cluster, world.now());
         let mut quiet_since = None;
         while world.now() < end {
@@ -237,9 +241,15 @@ impl Play<'_> {
                 let why = "at the end no majority of the control hosts is up and together, so nothing can converge: let the faults end (`for TIME`)";
                 return vec![why.to_owned()];
             }
-            let is_quiet = missing.is_empty() && Convergence.end(&look()).is_ok();
+            let picture = look();
+            let is_quiet = missing.is_empty() && Convergence.end(&picture).is_ok();
             quiet_since = if is_quiet { quiet_since.or(Some(world.now())) } else { None };
-            if quiet_since.is_some_and(|it| world.now() - it >= QUIET) {
+            let has_settled = quiet_since.is_some_and(|it| world.now() - it >= QUIET);
+            // What never settles is looked at long enough to tell who owes something.
+            let is_late = world.now() + UNDONE_MAX + QUIET >= end;
+            let is_asked = (has_settled || is_late) && !self.may_stay_broken();
+            let awaits = is_asked && self.witness.awaits(&picture);
+            if has_settled && !awaits {
                 break;
             }
             world.sleep(LOOK_EVERY * 10).await;
@@ -250,15 +260,19 @@ impl Play<'_> {
         self.missing().into_iter().chain(lasting).collect()
     }
 
-    /// Control hosts that don't run, though no fault keeps them off: a host always comes back, but from a damaged journal, of
-    /// which somebody has to decide, and on a disk that stays full.
-    fn missing(&self) -> Vec<String> {
+    /// Whether a host may stay unable to write: with a damaged journal, of which somebody has to decide, or a disk that stays full.
+    fn may_stay_broken(&self) -> bool {
         let excuses = |it: &TimedFault| match it.fault {
             Fault::Of(_, HostFault::FlipWrites(_)) => true,
             Fault::Of(_, HostFault::FullDisk(_)) => it.lasts.is_none(),
             _ => false,
         };
-        if self.scenario.faults.events.iter().any(excuses) {
+        self.scenario.faults.events.iter().any(excuses)
+    }
+
+    /// Control hosts that don't run, though no fault keeps them off: a host always comes back, unless it `may_stay_broken`.
+    fn missing(&self) -> Vec<String> {
+        if self.may_stay_broken() {
             return Vec::new();
         }
         let hosts = self.cluster.control_hosts();

@@ -62,6 +62,8 @@ pub enum Decide {
     NeverShrink,
     /// Taints are older than they are.
     OldTaints,
+    /// Every node gets the first range of addresses.
+    OneRange,
 }
 
 /// What watchers hear.
@@ -236,6 +238,10 @@ impl Between {
             }
             (Decide::NeverShrink, "deployments") if change < 0 => {
                 object["spec"]["replicas"] = before["spec"]["replicas"].clone();
+            }
+            (Decide::OneRange, "nodes") if has(&object["spec"]["podCIDR"]) => {
+                object["spec"]["podCIDR"] = json!("10.128.0.0/24");
+                object["spec"]["podCIDRs"] = json!(["10.128.0.0/24"]);
             }
             (Decide::OldTaints, "nodes") => {
                 let Some(taints) = object["spec"]["taints"].as_array_mut() else { return };
