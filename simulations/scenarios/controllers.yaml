@@ -102,7 +102,12 @@ objects:
     spec: {nodeName: spare, terminationGracePeriodSeconds: 0, containers: [{name: web, image: "web:1"}]}
   - {apiVersion: v1, kind: Pod, metadata: {name: stray}, spec: {nodeName: nowhere, containers: [{name: web, image: "web:1"}]}}
 
-  # Storage: a driver's volume, an ephemeral one in a folder, and a claim and a volume to be deleted.
+  # Storage: a driver's volume, an ephemeral one in a folder, and a class, a claim and a volume to be deleted.
+  - apiVersion: storage.k8s.io/v1
+    kind: VolumeAttributesClass
+    metadata: {name: unused}
+    driverName: disks.example.com
+    parameters: {speed: fast}
   - apiVersion: v1
     kind: PersistentVolume
     metadata: {name: disk}
@@ -217,6 +222,7 @@ faults:
   - at 8s delete service/kube-system/kube-dns
   - at 8s delete persistentvolumeclaim/unused
   - at 8s delete persistentvolume/unused
+  - at 8s delete volumeattributesclass/unused
   - at 8s scale replicationcontroller/legacy to 2
   - at 8s scale statefulset/db to 2
   - at 8010ms isolate leader for 8s

@@ -71,6 +71,7 @@ const CONTROLLERS: &[Row] = &[
     ("taint-eviction", "node-controller pods", Late, "tainted-nodes-left"),
     ("token-secrets", "token-secrets-controller", Late, "tokens-follow-accounts"),
     ("ttl-after-finished", "ttl-after-finished-controller", Late, "finished-jobs-go"),
+    ("vac-protection", "volumeattributesclass-protection-controller", Late, "unused-attributes-classes-go"),
 ];
 
 /// The scenario's first object. Until then all work, or the cluster would not come up.

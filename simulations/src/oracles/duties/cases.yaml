@@ -373,6 +373,14 @@
     - //persistentvolumeclaims/d/c: {}
     - //persistentvolumes//v: {metadata: {finalizers: [example.com/kept]}}
 
+- duty: unused-attributes-classes-go
+  objects:
+    /storage.k8s.io/volumeattributesclasses//fast: {metadata: {deletionTimestamp: "2026-01-01T00:00:00Z", finalizers: [kubernetes.io/vac-protection]}}
+  told: '/storage.k8s.io/volumeattributesclasses//fast is named by nobody and keeps the finalizer kubernetes.io/vac-protection'
+  legal:
+    - //persistentvolumeclaims/d/c: {status: {currentVolumeAttributesClassName: fast}}
+    - //persistentvolumes//v: {spec: {volumeAttributesClassName: fast}}
+
 - duty: ephemeral-volumes-claimed
   objects:
     //pods/d/p: {spec: {volumes: [{name: tmp, ephemeral: {}}]}}

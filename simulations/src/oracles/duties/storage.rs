@@ -11,6 +11,8 @@ use super::settled::{Settled, has_ended};
 const CLAIMS: &str = "/persistentvolumeclaims";
 const VOLUMES: &str = "/persistentvolumes";
 const ATTACHMENTS: &str = "storage.k8s.io/volumeattachments";
+const ATTRIBUTES_CLASSES: &str = "storage.k8s.io/volumeattributesclasses";
+const CLASS_PROTECTION: &str = "kubernetes.io/vac-protection";
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
@@ -34,6 +36,11 @@ pub(super) const DUTIES: &[Duty] = &[
         name: "unused-volumes-go",
         promise: "A volume that was deleted is let go when no claim has it.",
         rules: &[Ending(VOLUMES, unused_volume)],
+    },
+    Duty {
+        name: "unused-attributes-classes-go",
+        promise: "A VolumeAttributesClass that was deleted is let go when no claim or volume names it.",
+        rules: &[Ending(ATTRIBUTES_CLASSES, unused_class)],
     },
     Duty {
         name: "ephemeral-volumes-claimed",
@@ -110,6 +117,18 @@ fn reclaimed(_: &Settled<'_>, volume: &Value) -> Option<String> {
         && tree::text(volume, "status.phase") == "Released"
         && tree::text(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
     is_due.then(|| "was released and is not deleted".to_owned())
+}
+
+fn unused_class(cluster: &Settled<'_>, class: &Value) -> Option<String> {
+    let places = [
+        "spec.volumeAttributesClassName",
+        "status.currentVolumeAttributesClassName",
+        "status.modifyVolumeStatus.targetVolumeAttributesClassName",
+    ];
+    let names_it = |it: &Value| places.iter().any(|at| tree::text(it, at) == meta::name(class));
+    let is_kept = tree::list(class, "metadata.finalizers").iter().any(|it| it == CLASS_PROTECTION);
+    let is_due = is_kept && !cluster.all(CLAIMS).chain(cluster.all(VOLUMES)).any(names_it);
+    is_due.then(|| format!("is named by nobody and keeps the finalizer {CLASS_PROTECTION}"))
 }
 
 fn ephemeral_claim(pod: &Value, volume: &Value) -> Option<String> {
