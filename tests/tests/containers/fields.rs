@@ -57,6 +57,27 @@ fn containers_share_what_their_pod_may_use() {
 }
 
 #[test]
+fn a_restart_of_all_containers_runs_init_containers_again_whose_files_give_variables() {
+    let Some(cluster) = cluster() else { return };
+    let Some(kubectl) = newest(&cluster) else { return };
+    let main = "restartPolicy: Never, \
+                restartPolicyRules: [{action: RestartAllContainers, exitCodes: {operator: In, values: [88]}}], \
+                env: [{name: ROUND, valueFrom: {fileKeyRef: {volumeName: v, path: env, key: ROUND}}}]";
+    let count =
+        serde_json::Value::from("echo >>/v/runs; echo \"ROUND='`wc -l </v/runs`'\" >/v/env");
+    let spec = format!(
+        "restartPolicy: Never, volumes: [{{name: v, emptyDir: {{}}}}], initContainers: [{{name: count, \
+         image: 'busybox:latest', imagePullPolicy: Never, command: [sh, -c, {count}], \
+         volumeMounts: [{{name: v, mountPath: /v}}]}}]"
+    );
+    kubectl.give(&pod("anew", "echo $ROUND; [ $ROUND = 2 ] || exit 88", main, &spec));
+    reaches(&kubectl, "anew", ".status.phase", |it| it == "Succeeded");
+    assert_eq!(kubectl.ok(&["logs", "anew", "-c", "main"]), "2\n");
+    assert_eq!(kubectl.ok(&["logs", "anew", "-c", "main", "--previous"]), "1\n");
+    assert_eq!(kubectl.field("pod/anew", ".status.initContainerStatuses[0].restartCount"), "1");
+}
+
+#[test]
 fn the_default_seccomp_profile_allows_what_it_names_alone() {
     let Some(cluster) = cluster() else { return };
     let Some(kubectl) = newest(&cluster) else { return };
