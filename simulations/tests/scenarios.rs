@@ -101,6 +101,43 @@ fn a_host_that_ends_at_any_write_as_it_catches_up_comes_back() {
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
+#[test]
+fn a_volume_for_one_node_that_two_need_at_once_is_attached_to_one() {
+    let on = |node: &str| {
+        format!(
+            "
+  - {{apiVersion: v1, kind: Node, metadata: {{name: {node}}}}}
+  - apiVersion: v1
+    kind: Pod
+    metadata: {{name: {node}}}
+    spec:
+      nodeName: {node}
+      containers: [{{name: c, image: c}}]
+      volumes: [{{name: v, persistentVolumeClaim: {{claimName: files}}}}]"
+        )
+    };
+    let text = format!(
+        "
+hosts: 1+1
+objects:{}{}
+  - apiVersion: v1
+    kind: PersistentVolume
+    metadata: {{name: disk}}
+    spec: {{capacity: {{storage: 2Gi}}, accessModes: [ReadWriteOnce], csi: {{driver: disks.example.com, volumeHandle: disk}}}}
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata: {{name: files}}
+    spec: {{storageClassName: '', accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 2Gi}}}}}}
+lasts: 3s
+",
+        on("a"),
+        on("b")
+    );
+    let scenario = Scenario::parse("twice.yaml", &text, &|_| Err("no file".into())).unwrap();
+    let failures = run(&Setup::new(scenario, 1)).failures;
+    assert_eq!(failures.iter().map(ToString::to_string).collect::<Vec<_>>(), [""; 0]);
+}
+
 fn print(folder: &Path, env: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scenario"));
     command.args(["leader-lost", "7"]).current_dir(folder).env_clear().envs(env.iter().copied());

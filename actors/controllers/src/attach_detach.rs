@@ -2,6 +2,8 @@
 //!
 //! Follows kubernetes pkg/controller/volume/attachdetach. The driver's attacher does the work and holds the object meanwhile. A volume
 //! stays attached while its node has it mounted; only a node that is out of service, or not ready for a while, is not waited for.
+//!
+//! A volume's key attaches it, a node's key detaches. Two nodes planned beside each other would both get a volume that is for one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,37 +30,53 @@ impl Controller for AttachDetach {
     /// Since when an attachment is no longer needed, by name.
     type Memory = BTreeMap<String, Timestamp>;
 
-    /// The keys are those of nodes, which need not exist any more.
+    /// The keys are those of volumes, and of nodes, which need not exist any more.
     fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let mut nodes = BTreeSet::new();
+        let (mut nodes, mut volumes) = (BTreeSet::new(), Vec::new());
         for side in changed.sides() {
             match side {
-                Object::Node(node) => drop(nodes.insert(node.name().to_owned())),
+                Object::Node(node) => {
+                    nodes.insert(node.name().to_owned());
+                    if changed.before.is_none() {
+                        let pods = view.pods().on_node(node.name());
+                        volumes.extend(pods.flat_map(|it| volumes_of(view, it)));
+                    }
+                }
                 Object::Pod(pod) if !pod.spec.claims.is_empty() => {
                     nodes.extend(pod.node.as_deref().map(str::to_owned));
+                    volumes.extend(volumes_of(view, pod));
                 }
                 Object::PersistentVolumeClaim(claim) => {
                     nodes.extend(nodes_of(view, claim.meta.namespace(), claim.meta.name()));
+                    volumes.extend(bound_to(view, claim.meta.namespace(), claim.meta.name()));
                 }
-                Object::PersistentVolume(volume) => nodes.extend(nodes_with(view, volume)),
+                Object::PersistentVolume(volume) => {
+                    nodes.extend(nodes_with(view, volume));
+                    volumes.extend(named(view, volume.name()));
+                }
                 Object::VolumeAttachment(it) => {
                     nodes.insert(it.node.clone());
                     // Others may have waited for it to go.
-                    if let Some(volume) = volume_of(view, it) {
-                        nodes.extend(nodes_with(view, volume));
-                    }
+                    volumes.extend(volume_of(view, it));
                 }
                 Object::StorageDriver(_) => {
                     nodes.extend(view.nodes().iter().map(|it| it.name().to_owned()));
+                    volumes.extend(view.persistent_volumes().iter().map(|it| &**it));
                 }
                 _ => {}
             }
         }
-        nodes.iter().filter_map(|it| Key::new("", "nodes", "", it).ok()).collect()
+        let volumes = volumes.into_iter().filter(|it| it.driven.is_some());
+        let nodes = nodes.iter().filter_map(|it| node_key(it));
+        nodes.chain(volumes.map(|it| it.meta.key.clone())).collect()
     }
 
     fn reconcile(&self, pass: &Pass<'_>, since: &mut Self::Memory) -> Plan {
         let (mut plan, view, name) = (Plan::new(), pass.view, pass.key.name());
+        if pass.key.resource() != "nodes" {
+            named(view, name).into_iter().for_each(|it| attach(&mut plan, view, it));
+            return plan;
+        }
         let node = view.nodes().get(pass.key);
         let wanted = wanted(view, name);
         let attachments = view.volume_attachments().on_node(name);
@@ -67,10 +85,10 @@ impl Controller for AttachDetach {
             .map(|it| (it.meta.name(), it))
             .filter(|it| storage_names::is_attachment(it.0))
             .collect();
-        since.retain(|it, _| known.contains_key(it.as_str()) && !wanted.contains_key(it));
+        since.retain(|it, _| known.contains_key(it.as_str()) && !wanted.contains(it));
         let mut over: Vec<&VolumeAttachment> = Vec::new();
         for (name, attachment) in &known {
-            let is_over = !wanted.contains_key(*name) && !attachment.meta.is_terminating();
+            let is_over = !wanted.contains(*name) && !attachment.meta.is_terminating();
             let began = || *since.entry((*name).to_owned()).or_insert(pass.now);
             if is_over && is_free(&mut plan, pass, node, attachment, began) {
                 over.push(attachment);
@@ -83,9 +101,6 @@ impl Controller for AttachDetach {
             });
             // The node hears of it before it happens, and mounts nothing that it was not told of.
             say_attached(&mut plan, node, stay.filter_map(|it| unique_name(view, it)).collect());
-            for (name, need) in wanted.iter().filter(|it| !known.contains_key(it.0.as_str())) {
-                attach(&mut plan, view, node, (name.as_str(), need));
-            }
         }
         let is_told = |it: &&VolumeAttachment| {
             node.is_none_or(|node| !has_volume(&node.volumes_attached, it))
@@ -97,27 +112,20 @@ impl Controller for AttachDetach {
     }
 }
 
-/// A volume that a Pod needs on its node.
-struct Need<'a> {
-    volume: &'a PersistentVolume,
-    driver: &'a str,
-    pod: &'a Pod,
+fn node_key(name: &str) -> Option<Key> {
+    Key::new("", "nodes", "", name).ok()
 }
 
-/// By the names that their attachments have.
-fn wanted<'a>(view: &'a ClusterView, node: &str) -> BTreeMap<String, Need<'a>> {
-    let mut out = BTreeMap::new();
-    for pod in view.pods().on_node(node).filter(|it| !it.is_terminal()) {
-        for claim in &pod.spec.claims {
-            let Some(volume) = bound_to(view, pod.meta.namespace(), &claim.name) else { continue };
-            let Some(DrivenBy { driver, handle }) = &volume.driven else { continue };
-            if is_attached(view, driver) {
-                let name = storage_names::attachment(driver, handle, node);
-                out.entry(name).or_insert(Need { volume, driver, pod });
-            }
-        }
-    }
-    out
+/// The names of the attachments that the node's Pods need.
+fn wanted(view: &ClusterView, node: &str) -> BTreeSet<String> {
+    let pods = view.pods().on_node(node).filter(|it| !it.is_terminal());
+    let driven = pods.flat_map(|it| volumes_of(view, it)).filter_map(|it| it.driven.as_ref());
+    let attached = driven.filter(|it| is_attached(view, &it.driver));
+    attached.map(|it| storage_names::attachment(&it.driver, &it.handle, node)).collect()
+}
+
+fn volumes_of<'a>(view: &'a ClusterView, pod: &Pod) -> impl Iterator<Item = &'a PersistentVolume> {
+    pod.spec.claims.iter().filter_map(move |it| bound_to(view, pod.meta.namespace(), &it.name))
 }
 
 fn bound_to<'a>(
@@ -206,31 +214,52 @@ fn say_attached(plan: &mut Plan, node: &Node, names: BTreeSet<String>) {
     plan.patch_status_exactly(&node.meta, json!({ "volumesAttached": list }));
 }
 
-fn attach(plan: &mut Plan, view: &ClusterView, node: &Node, (name, need): (&str, &Need<'_>)) {
-    let volume = need.volume.name();
-    let is_shared =
-        need.volume.access_modes.iter().any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
-    let mut all = view.volume_attachments().iter();
-    if !is_shared && all.any(|it| it.volume == volume && it.node != node.name()) {
-        let message = format!(
-            "Multi-Attach error for volume {volume:?} Volume is already exclusively attached to one node and can't be attached to another"
-        );
-        let about = &need.pod.meta.key;
-        plan.note(about, Severity::Warning, "FailedAttachVolume", message);
+/// To each node whose Pods need it; one that is not shared to a single node, and the Pods of the others are told so.
+fn attach(plan: &mut Plan, view: &ClusterView, volume: &PersistentVolume) {
+    let (Some(DrivenBy { driver, handle }), Some(claim)) = (&volume.driven, &volume.holder) else {
+        return;
+    };
+    if !is_attached(view, driver) {
         return;
     }
-    let Ok(key) = Key::new("storage.k8s.io", "volumeattachments", "", name) else { return };
-    let body = json!({
-        "apiVersion": "storage.k8s.io/v1",
-        "kind": "VolumeAttachment",
-        "metadata": { "name": name },
-        "spec": {
-            "attacher": need.driver,
-            "nodeName": node.name(),
-            "source": { "persistentVolumeName": volume },
-        },
-    });
-    plan.create(key, body);
+    let name = volume.name();
+    let is_shared =
+        volume.access_modes.iter().any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
+    let attachments = view.volume_attachments().iter().filter(|it| it.volume == name);
+    let mut holders: BTreeSet<&str> = attachments.map(|it| it.node.as_str()).collect();
+    let mut seen = BTreeSet::new();
+    for pod in view.pods().using(&claim.namespace, &claim.name).filter(|it| !it.is_terminal()) {
+        let Some(node) = pod.node.as_deref() else { continue };
+        let attachment = storage_names::attachment(driver, handle, node);
+        let Ok(key) = Key::new("storage.k8s.io", "volumeattachments", "", &attachment) else {
+            continue;
+        };
+        let is_due = volumes_of(view, pod).any(|it| it.name() == name)
+            && node_key(node).is_some_and(|it| view.nodes().get(&it).is_some())
+            && view.volume_attachments().get(&key).is_none();
+        if !is_due || !seen.insert(node) {
+            continue;
+        }
+        if !is_shared && holders.iter().any(|it| *it != node) {
+            let message = format!(
+                "Multi-Attach error for volume {name:?} Volume is already exclusively attached to one node and can't be attached to another"
+            );
+            plan.note(&pod.meta.key, Severity::Warning, "FailedAttachVolume", message);
+            continue;
+        }
+        holders.insert(node);
+        let body = json!({
+            "apiVersion": "storage.k8s.io/v1",
+            "kind": "VolumeAttachment",
+            "metadata": { "name": attachment },
+            "spec": {
+                "attacher": driver,
+                "nodeName": node,
+                "source": { "persistentVolumeName": name },
+            },
+        });
+        plan.create(key, body);
+    }
 }
 
 #[cfg(test)]
@@ -251,6 +280,10 @@ pod/p    node=n1 claim=c
 
     fn name(node: &str) -> String {
         storage_names::attachment("x.io", "h", node)
+    }
+
+    fn of_volume(cluster: &str) -> String {
+        cluster.replace("mode=ReadWriteOnce", "mode=ReadWriteOnce <- subject")
     }
 
     fn planned(cluster: &str, now: u64) -> String {
@@ -287,7 +320,7 @@ pod/p    node=n1 claim=c
 
     #[test]
     fn what_needs_no_attaching_gets_none() {
-        let subject = CLUSTER.replace("node/n1  ready=True", "node/n1 <- subject");
+        let subject = of_volume(CLUSTER);
         let created = format!("create attachment/{}\n", name("n1"));
         for (more, expected) in [
             ("", created.as_str()),
@@ -308,11 +341,36 @@ pod/p    node=n1 claim=c
             "attachment/{} .spec.nodeName=n1 .spec.source.persistentVolumeName=v",
             name("n1")
         );
-        let cluster = format!("{CLUSTER}\n{other}\npod/q node=n2 claim=c\nnode/n2 <- subject");
+        let cluster = of_volume(&format!("{CLUSTER}\n{other}\npod/q node=n2 claim=c"));
         let told = planned(&cluster, 9);
         assert!(told.contains("FailedAttachVolume: Multi-Attach error for volume \"v\""), "{told}");
         let shared = cluster.replace("ReadWriteOnce", "ReadWriteMany");
         assert_eq!(planned(&shared, 9), format!("create attachment/{}\n", name("n2")));
+    }
+
+    #[test]
+    fn of_two_nodes_that_need_it_at_once_one_gets_it_and_the_other_after_it() {
+        let cluster = format!("{CLUSTER}\npod/q node=n2 claim=c");
+        // Keys are planned beside each other, on one view.
+        let all = [
+            of_volume(&cluster),
+            format!("{cluster}\nnode/n1 <- subject"),
+            format!("{cluster}\nnode/n2 <- subject"),
+        ];
+        let told: String = all.iter().map(|it| planned(it, 9)).collect();
+        assert_eq!(told.matches("create attachment/").count(), 1, "{told}");
+        assert!(told.contains("Multi-Attach error"), "{told}");
+
+        let mut life = Life::new(&cluster);
+        let has = |life: &Life| {
+            ["n1", "n2"]
+                .map(|it| life.world.body(&key_of(&format!("attachment/{}", name(it)))).is_some())
+        };
+        life.settle(&AttachDetach);
+        assert_eq!(has(&life), [true, false]);
+        life.world.delete(&key_of("pod/p"));
+        life.settle(&AttachDetach);
+        assert_eq!(has(&life), [false, true]);
     }
 
     #[test]
