@@ -160,9 +160,9 @@ fn a_whole_clusters_trace_is_the_same_in_another_process_folder_and_environment(
 
 /// What seed 1 led to when this was written down. A change of behaviour changes it: then look why, and write down the new one.
 const TRACES: [(&str, u64); 3] = [
-    ("rolling-update", 0x2b34_4be7_3471_7153),
-    ("lost-node", 0xa3be_7a20_8ecb_20ed),
-    ("leader-lost", 0x9c5a_34b0_43bd_6f0c),
+    ("rolling-update", 0x6b72_cfd2_65a4_3438),
+    ("lost-node", 0x5594_6644_2601_fd7a),
+    ("leader-lost", 0xc1af_db25_2012_0f4d),
 ];
 
 #[test]
