@@ -13,8 +13,8 @@ use kactor_protocol::time::Timestamp;
 use crate::container_spec::resize;
 use crate::machine::rounds::{self, ROUND};
 use crate::machine::{
-    BACKOFF_FORGOTTEN_AFTER, ContainerSeen, Ended, MustRestart, Observed, Resize, Run, Sandbox,
-    Subject, course, is_plain_init,
+    BACKOFF_FORGOTTEN_AFTER, ContainerSeen, Course, Ended, MustRestart, Observed, Resize, Run,
+    Sandbox, Subject, course, is_plain_init,
 };
 use crate::spec::{Container, Pod, RestartPolicy, TerminationMessagePolicy};
 
@@ -27,11 +27,12 @@ pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
 /// Brings `seen` up to date with the driver's sandbox; `None` when the driver has none for this pod.
 pub fn merge(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
     let before = course(pod, seen);
-    merge_runs(pod, seen, sandbox);
+    merge_runs(pod, seen, sandbox, before);
     rounds::follow(pod, seen, before);
 }
 
-fn merge_runs(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
+/// A sandbox that is being removed loses its runs one by one, in any order: what has ended stays so.
+fn merge_runs(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>, course: Course) {
     let Some(sandbox) = sandbox else {
         if matches!(seen.sandbox, Sandbox::Ready { .. } | Sandbox::Dead { .. }) {
             seen.sandbox = Sandbox::Absent;
@@ -58,7 +59,7 @@ fn merge_runs(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
         let state = seen.containers.entry(container.name.clone()).or_default();
         let Some((newest, older)) = runs.split_last() else {
             lose_run(state);
-            if is_plain_init(pod, container) && !is_initialized {
+            if is_plain_init(pod, container) && !is_initialized && course == Course::Alive {
                 prepare_again(state);
             }
             continue;
@@ -67,6 +68,9 @@ fn merge_runs(pod: &Pod, seen: &mut Observed, sandbox: Option<&SandboxStatus>) {
             Run::Ended(end) => Some(end.clone()),
             _ => None,
         };
+        if before.is_some() && ended(newest).is_some() && newest.id().attempt < state.restarts {
+            continue;
+        }
         merge_container(state, newest);
         state.read_only_below = crate::read_only_below::granted(container, &newest.spec.mounts);
         state.resize = match &state.run {
@@ -332,6 +336,25 @@ mod tests {
         assert_eq!((it.restarts, it.failures, it.ready), (3, 2, true));
         assert_eq!(it.last.as_ref().unwrap().exit_code, 1);
         assert!(matches!(seen.sandbox, Sandbox::Ready { .. }));
+    }
+
+    #[test]
+    fn a_pod_that_is_over_stays_so_while_its_runs_are_removed_one_by_one() {
+        let (failed, done) = (|| run(0, 0, exited(1, SHORT)), run(1, 1, exited(0, SHORT)));
+        let retried = r#""restartPolicy":"OnFailure","containers":[{"name":"a"}]"#;
+        let prepared = r#""restartPolicy":"Never","initContainers":[{"name":"a"}],"containers":[{"name":"b"}]"#;
+        for (spec, runs, left, succeeded) in [
+            (retried, vec![failed(), done], vec![failed()], true),
+            (prepared, vec![failed()], vec![], false),
+        ] {
+            let text = format!(r#"{{"metadata":{{"name":"web","uid":"u"}},"spec":{{{spec}}}}}"#);
+            let (pod, mut seen) =
+                (crate::spec::parse(text.as_bytes()).unwrap(), Observed::default());
+            for runs in [runs, left] {
+                merge(&pod, &mut seen, Some(&sandbox(runs)));
+                assert_eq!(course(&pod, &seen), Course::Done { succeeded }, "{spec}");
+            }
+        }
     }
 
     #[test]
