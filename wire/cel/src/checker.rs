@@ -277,6 +277,9 @@ impl<'t> Checker<'t> {
             prices.push(value.price.with_cost(cost));
         }
         let (key, value) = (keys.unwrap_or(Kind::Free), values.unwrap_or(Kind::Free));
+        // No map has such keys. A type that held another one twice would double with each `.map(x, {x: x})`.
+        let is_nested = matches!(key.present(), Kind::List(_) | Kind::Map(..) | Kind::Optional(_));
+        let key = if is_nested { Kind::Dyn } else { key };
         let kind = Kind::Map(Rc::new(key), Rc::new(value));
         Checked { kind, price: estimate::made(MAP, &prices) }
     }

@@ -11,6 +11,8 @@ use crate::field_error::{FieldError, Path};
 /// What one expression may cost for one device: by its estimate when it is written, and when it runs.
 pub const COST_MAX: u64 = 1_000_000;
 const BYTES_MAX: usize = 10 * 1024;
+/// Of all selectors of a claim together: each is compiled while the request waits, and a claim may have 8,192 selectors.
+const PATTERNS_MAX: usize = 100;
 /// The sizes that a ResourceSlice allows, for estimates.
 const DRIVER_LEN_MAX: u64 = 63;
 const ENTRIES_MAX: u64 = 32;
@@ -28,6 +30,16 @@ static DECLARATION: LazyLock<Declaration> = LazyLock::new(|| {
     let device = Type::Object { name: "kubernetes.DRADevice".to_owned(), fields };
     Declaration::new().variable("device", device)
 });
+
+/// Asked before any of them is compiled, so it counts the words that every search has, also those within a string.
+pub(crate) fn too_many_patterns<'a>(
+    texts: impl Iterator<Item = &'a str>,
+    path: &Path,
+) -> Option<FieldError> {
+    let n: usize = texts.map(|it| it.matches("matches").count() + it.matches("find").count()).sum();
+    let why = format!("selectors search by {n} regular expressions, at most {PATTERNS_MAX} may");
+    (n > PATTERNS_MAX).then(|| FieldError::forbidden(path.clone(), why))
+}
 
 /// What is wrong with an expression that is written at `path`.
 pub(crate) fn validate(text: &str, path: Path) -> Option<FieldError> {
@@ -75,6 +87,13 @@ mod tests {
         ] {
             assert_eq!(fault(text), "", "{text}");
         }
+    }
+
+    #[test]
+    fn a_type_that_doubles_with_each_call_is_checked_to_its_end() {
+        let doubled = ".map(x, {x: x})".repeat(40);
+        let said = fault(&format!("cel.bind(a, [1]{doubled}, a == a ? 1 : 2)"));
+        assert!(said.contains("must evaluate to bool"), "{said}");
     }
 
     #[test]

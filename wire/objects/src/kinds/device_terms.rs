@@ -114,6 +114,14 @@ fn validate_names_of(of: &Value, known: &BTreeSet<String>, path: &Path) -> Vec<F
 /// A claim's `spec.devices`.
 pub(super) fn validate_claim(devices: &Value, path: &Path) -> Vec<FieldError> {
     let (requests, of_requests) = (tree::list(devices, "requests"), path.child("requests"));
+    let wishes = requests
+        .iter()
+        .flat_map(|it| tree::list(it, "firstAvailable").iter().chain([tree::at(it, "exactly")]));
+    let selectors = wishes.flat_map(|it| tree::list(it, "selectors"));
+    let texts = selectors.map(|it| tree::text(it, "cel.expression"));
+    if let Some(error) = device_selector::too_many_patterns(texts, &of_requests) {
+        return vec![error];
+    }
     let mut errors: Vec<FieldError> =
         too_many(requests, TERMS_MAX, &of_requests).into_iter().collect();
     errors.extend(validate_unique_names(requests, &of_requests));

@@ -109,3 +109,14 @@ fn a_selector_is_refused_where_it_is_written_and_holds_up_nothing_once_stored() 
     let other = json!({"spec": {"selectors": selectors("2")}});
     assert!(change("deviceclasses", &class, &other).contains("must evaluate to bool"));
 }
+
+#[test]
+fn a_claim_has_a_hundred_regular_expressions_at_most() {
+    let refused = "spec.devices.requests: Forbidden: selectors search by 104 regular expressions, at most 100 may\n";
+    for (n_each, expected) in [(25, ""), (26, refused)] {
+        let selectors = vec![json!({"cel": {"expression": "device.driver.matches('a')"}}); n_each];
+        let request = |name| json!({"name": name, "exactly": {"deviceClassName": "c", "selectors": selectors}});
+        let claim = json!({"spec": {"devices": {"requests": (["a", "b", "c", "d"].map(request))}}});
+        assert_eq!(faults("resourceclaims", claim), expected);
+    }
+}
