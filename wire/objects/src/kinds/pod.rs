@@ -83,6 +83,13 @@ pub const RESIZE: SubresourceStrategy = SubresourceStrategy {
                 }
             }
         }
+        // What a default added for a container's new request, nobody asked for.
+        let mut unasked = new.clone();
+        tree::copy(&mut unasked, old, "spec.resources");
+        default::requests_of_all(&mut unasked["spec"]);
+        if unasked == *new {
+            tree::copy(new, old, "spec.resources");
+        }
         writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
     },
     validate: update::validate_resize,

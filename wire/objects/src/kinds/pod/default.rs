@@ -209,7 +209,7 @@ fn downward_items(source: &mut Value) {
 }
 
 /// A pod that says something of its resources as a whole asks for what its containers ask for, else for its limits.
-fn requests_of_all(spec: &mut Value) {
+pub(super) fn requests_of_all(spec: &mut Value) {
     if tree::is_empty(tree::at(spec, "resources")) {
         return;
     }

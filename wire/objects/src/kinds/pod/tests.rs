@@ -128,6 +128,14 @@ fn a_resize_of_a_pods_own_resources_is_refused_and_not_passed_over() {
         let said = printed(&(RESIZE.validate)(&new, &old));
         assert_eq!(said.starts_with("spec.resources: Forbidden"), is_refused, "{said}");
     }
+    let mut old = minimal();
+    old["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
+    let old = defaulted(old);
+    let mut new = old.clone();
+    new["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "100m"}});
+    let mut new = defaulted(new);
+    (RESIZE.prepare)(&mut new, &old);
+    assert_eq!(printed(&(RESIZE.validate)(&new, &old)), "", "only a default differs");
 }
 
 #[test]
