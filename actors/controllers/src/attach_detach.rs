@@ -56,8 +56,12 @@ impl Controller for AttachDetach {
                 }
                 Object::VolumeAttachment(it) => {
                     nodes.insert(it.node.clone());
-                    // Others may have waited for it to go.
+                    // Others may have waited for it to go: on other nodes, or for its name, with the same handle.
                     volumes.extend(volume_of(view, it));
+                    if changed.after.is_none() {
+                        let pods = view.pods().on_node(&it.node);
+                        volumes.extend(pods.flat_map(|it| volumes_of(view, it)));
+                    }
                 }
                 Object::StorageDriver(_) => {
                     nodes.extend(view.nodes().iter().map(|it| it.name().to_owned()));
@@ -225,29 +229,30 @@ fn attach(plan: &mut Plan, view: &ClusterView, volume: &PersistentVolume) {
     let name = volume.name();
     let is_shared =
         volume.access_modes.iter().any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
-    let attachments = view.volume_attachments().iter().filter(|it| it.volume == name);
-    let mut holders: BTreeSet<&str> = attachments.map(|it| it.node.as_str()).collect();
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut is_given) = (BTreeSet::new(), false);
     for pod in view.pods().using(&claim.namespace, &claim.name).filter(|it| !it.is_terminal()) {
         let Some(node) = pod.node.as_deref() else { continue };
+        if !volumes_of(view, pod).any(|it| it.name() == name) || !seen.insert(node) {
+            continue;
+        }
         let attachment = storage_names::attachment(driver, handle, node);
         let Ok(key) = Key::new("storage.k8s.io", "volumeattachments", "", &attachment) else {
             continue;
         };
-        let is_due = volumes_of(view, pod).any(|it| it.name() == name)
-            && node_key(node).is_some_and(|it| view.nodes().get(&it).is_some())
+        let is_due = node_key(node).is_some_and(|it| view.nodes().get(&it).is_some())
             && view.volume_attachments().get(&key).is_none();
-        if !is_due || !seen.insert(node) {
+        if !is_due {
             continue;
         }
-        if !is_shared && holders.iter().any(|it| *it != node) {
+        let mut all = view.volume_attachments().iter();
+        if !is_shared && (is_given || all.any(|it| it.volume == name && it.node != node)) {
             let message = format!(
                 "Multi-Attach error for volume {name:?} Volume is already exclusively attached to one node and can't be attached to another"
             );
             plan.note(&pod.meta.key, Severity::Warning, "FailedAttachVolume", message);
             continue;
         }
-        holders.insert(node);
+        is_given = true;
         let body = json!({
             "apiVersion": "storage.k8s.io/v1",
             "kind": "VolumeAttachment",
@@ -371,6 +376,15 @@ pod/p    node=n1 claim=c
         life.world.delete(&key_of("pod/p"));
         life.settle(&AttachDetach);
         assert_eq!(has(&life), [false, true]);
+    }
+
+    #[test]
+    fn a_volume_is_looked_at_when_an_attachment_of_its_handle_goes() {
+        let name = format!("attachment/{}", name("n1"));
+        let former = format!("{name} .spec.nodeName=n1 .spec.source.persistentVolumeName=former");
+        let mut life = Life::new(&format!("{CLUSTER}\n{former}"));
+        let gone = life.world.delete(&key_of(&name));
+        assert!(AttachDetach.wakes(&gone, life.world.view()).contains(&key_of("pv/v")));
     }
 
     #[test]
