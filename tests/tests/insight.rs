@@ -5,3 +5,4 @@
 mod repl;
 mod secrets;
 mod settled;
+mod whatif;
