@@ -3,16 +3,20 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
 use kactor_tests::harness::patience::PATIENCE;
 use kactor_tests::harness::{Cluster, Runtime};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, Config};
+use kube::runtime::controller::Action;
+use kube::runtime::wait::await_condition;
+use kube::runtime::{Controller, WatchStreamExt, watcher};
+use kube::{Api, Client, Config, Resource, ResourceExt};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -129,20 +133,64 @@ async fn a_deployment_becomes_available_scales_through_its_subresource_and_goes(
     let listed = pods.list(&ListParams::default().labels("app=web")).await.unwrap();
     assert_eq!(listed.items.len(), 3);
     api.delete("web", &DeleteParams::foreground()).await.unwrap();
-    let gone =
-        kube::runtime::wait::await_condition(api.clone(), "web", |it: Option<&Deployment>| {
-            it.is_none()
-        });
+    let gone = await_condition(api.clone(), "web", |it: Option<&Deployment>| it.is_none());
     timeout(PATIENCE, gone).await.expect("a foreground deletion ends").unwrap();
 }
 
 async fn available(api: &Api<Deployment>, count: i32) {
-    let condition =
-        kube::runtime::wait::await_condition(api.clone(), "web", move |it: Option<&Deployment>| {
-            it.and_then(|it| it.status.as_ref()?.available_replicas) == Some(count)
-        });
+    let condition = await_condition(api.clone(), "web", move |it: Option<&Deployment>| {
+        it.and_then(|it| it.status.as_ref()?.available_replicas) == Some(count)
+    });
     timeout(PATIENCE, condition)
         .await
         .unwrap_or_else(|_| panic!("{count} are not available"))
         .unwrap();
+}
+
+/// Gives a ConfigMap the Service that it names, by server-side apply.
+async fn reconcile(owner: Arc<ConfigMap>, services: Arc<Api<Service>>) -> kube::Result<Action> {
+    let name = &owner.data.as_ref().unwrap()["x"];
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": name, "ownerReferences": [owner.controller_owner_ref(&())]},
+        "spec": {"ports": [{"port": 80}]},
+    });
+    services.patch(name, &PatchParams::apply("operator"), &Patch::Apply(service)).await?;
+    Ok(Action::await_change())
+}
+
+#[tokio::test]
+async fn a_controller_makes_what_it_owns_again_which_goes_with_its_owner() {
+    const NAME: &str = "1st"; // A Service's name may begin with a digit.
+    let cluster = Cluster::start(Runtime::None);
+    let client = client(&cluster).await;
+    let configs: Api<ConfigMap> = Api::default_namespaced(client.clone());
+    let services: Api<Service> = Api::default_namespaced(client);
+    let controller =
+        Controller::new(configs.clone(), watcher::Config::default().fields("metadata.name=owner"))
+            .owns(services.clone(), watcher::Config::default())
+            .run(
+                reconcile,
+                |_, _, _| Action::requeue(Duration::from_secs(1)),
+                Arc::new(services.clone()),
+            );
+    let other_than = async |uid: Option<String>| {
+        let is_other = move |it: Option<&Service>| it.is_some_and(|it| it.uid() != uid);
+        let made = timeout(PATIENCE, await_condition(services.clone(), NAME, is_other)).await;
+        made.expect("it is made").unwrap().unwrap().uid()
+    };
+    let user = async {
+        configs.create(&PostParams::default(), &config("owner", NAME)).await.unwrap();
+        let first = other_than(None).await;
+        services.delete(NAME, &DeleteParams::default()).await.unwrap();
+        other_than(first).await;
+    };
+    tokio::select! {
+        biased;
+        () = user => {}
+        () = controller.for_each(async |_| {}) => panic!("the controller ended"),
+    }
+    configs.delete("owner", &DeleteParams::default()).await.unwrap();
+    let gone = await_condition(services.clone(), NAME, |it: Option<&Service>| it.is_none());
+    timeout(PATIENCE, gone).await.expect("it is collected").unwrap();
 }
