@@ -26,6 +26,14 @@ async fn asked(access: &Access, call: &Call) -> Reply {
     Connection::open(access).await.unwrap().send(call).await.unwrap()
 }
 
+/// One that does not outlive even a moment with more memory than that.
+fn capped() -> Cluster {
+    let mut cluster = Cluster::prepared(Runtime::None);
+    cluster.spawn_with_memory(RSS_KIB_MAX << 10);
+    cluster.wait_ready();
+    cluster
+}
+
 /// The server serves on, stored nothing of this, and did not grow without bound.
 async fn goes_on(cluster: &Cluster) {
     let access = Access::admin(cluster);
@@ -49,7 +57,7 @@ async fn rest(mut stream: impl AsyncRead + Unpin) -> String {
 
 #[tokio::test]
 async fn whoever_sends_too_much_is_told_the_limit_on_the_connection_that_sent_it() {
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = capped();
     let access = Access::admin(&cluster);
     for mib in [4, 32] {
         let body = json!({"metadata": {"name": "big"}, "data": {"x": "a".repeat(mib << 20)}});
@@ -85,7 +93,7 @@ const SOON: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn long_lists_are_judged_soon_and_in_little_memory() {
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = capped();
     let access = Access::admin(&cluster);
     let list = |n: usize, item: &dyn Fn(usize) -> Value| (0..n).map(item).collect::<Value>();
     for (field, items) in [
@@ -112,7 +120,7 @@ async fn long_lists_are_judged_soon_and_in_little_memory() {
 
 #[tokio::test]
 async fn patches_that_are_much_work_are_told_the_limit_soon() {
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = capped();
     let access = Access::admin(&cluster);
     let data: Value = (0..50_000).map(|it| (format!("k{it}"), json!(""))).collect();
     let wide = json!({"metadata": {"name": "wide"}, "data": data});
@@ -136,9 +144,52 @@ async fn patches_that_are_much_work_are_told_the_limit_soon() {
     goes_on(&cluster).await;
 }
 
+/// Its objects have a list of so many numbers at most, and so many rules that go through all pairs of them.
+fn paired(plural: &str, n_numbers: usize, n_rules: usize) -> Call {
+    let rules = vec![json!({"rule": "self.all(a, self.all(b, a + b >= 0))"}); n_rules];
+    let numbers = json!({"type": "array", "maxItems": n_numbers, "items": {"type": "integer"},
+        "x-kubernetes-validations": rules});
+    let schema = json!({"type": "object", "properties": {"numbers": numbers}});
+    let definition = json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": plural.to_uppercase()},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+    }});
+    Call::post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition)
+}
+
+#[tokio::test]
+async fn expressions_that_cost_too_much_are_refused_when_written_or_when_they_run() {
+    let cluster = capped();
+    let access = Access::admin(&cluster);
+    let refused = async |call: Call, why: &str| {
+        let answered = async {
+            loop {
+                match asked(&access, &call).await {
+                    reply if reply.code == 404 => {} // Its kind is not served yet.
+                    reply => break reply,
+                }
+            }
+        };
+        let reply = timeout(ANSWER_MAX, answered).await.expect(why);
+        assert!(reply.code == 422 && reply.text().contains(why), "{why}: {:.400}", reply.text());
+    };
+    refused(paired("a", 9_000, 1), "estimated rule cost exceeds budget by factor of").await;
+    refused(paired("a", 300, 400), "total for entire OpenAPIv3 schema exceeds budget").await;
+    for (plural, n_numbers, n_rules, why) in [
+        ("b", 700, 1, "call cost exceeds limit for rule"),
+        ("c", 300, 40, "running out of cost budget"),
+    ] {
+        assert_eq!(asked(&access, &paired(plural, n_numbers, n_rules)).await.code, 201);
+        let object = json!({"apiVersion": "example.com/v1", "kind": plural.to_uppercase(),
+            "metadata": {"name": "x"}, "numbers": vec![1; n_numbers]});
+        refused(Call::post(&format!("/apis/example.com/v1/{plural}"), &object), why).await;
+    }
+    goes_on(&cluster).await;
+}
+
 #[tokio::test]
 async fn bodies_of_another_coding_or_alphabet_are_refused_and_not_unpacked() {
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = capped();
     let access = Access::admin(&cluster);
     // A quarter of a gibibyte of blanks in about a mebibyte.
     let mut bomb = GzEncoder::new(Vec::new(), Compression::fast());

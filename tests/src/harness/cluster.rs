@@ -176,6 +176,14 @@ impl Cluster {
         });
     }
 
+    /// Starts it where a process that allocates more ends.
+    #[track_caller]
+    pub fn spawn_with_memory(&mut self, bytes: u64) {
+        self.spawn_where(&[], move || {
+            setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(std::io::Error::from)
+        });
+    }
+
     /// Starts it, and asks before each change that it makes to its data directory.
     #[track_caller]
     pub fn spawn_asking(&mut self, args: &[&str], ask: Ask) -> Steps {
