@@ -29,6 +29,8 @@ mod pods;
 mod rollout;
 #[path = "side_by_side/table.rs"]
 mod table;
+#[path = "side_by_side/updates.rs"]
+mod updates;
 #[path = "side_by_side/usage.rs"]
 mod usage;
 
@@ -46,8 +48,18 @@ const CONFIGS: &str = "/api/v1/namespaces/default/configmaps";
 /// How long each load runs; `KACTOR_BENCH_SECONDS` changes it.
 const SECONDS: u64 = 5;
 const CLIENTS: [usize; 3] = [1, 64, 1000];
-const PARTS: [&str; 9] =
-    ["start", "writes", "api", "definitions", "pods", "rollout", "churn", "idle", "store"];
+const PARTS: [&str; 10] = [
+    "start",
+    "writes",
+    "api",
+    "definitions",
+    "updates",
+    "pods",
+    "rollout",
+    "churn",
+    "idle",
+    "store",
+];
 
 fn main() {
     // Cargo says `--bench` to every bench.
@@ -87,6 +99,7 @@ async fn run(part: &str, rows: &mut Vec<Row>) {
         }
         "api" => api::measure(rows).await,
         "definitions" => definitions::measure(rows).await,
+        "updates" => updates::measure(rows).await,
         "pods" => pods::measure(rows).await,
         "rollout" => rollout::measure(rows).await,
         "churn" => churn::measure(rows).await,
