@@ -56,6 +56,12 @@ fn use_secrets(cluster: &Cluster) -> String {
             "volumes": [{"name": "v", "secret": {"secretName": "s"}}],
         },
     });
+    // A controller makes it, and a Pod that comes before it is refused.
+    let account = Call::get("/api/v1/namespaces/default/serviceaccounts/default");
+    wait_until("the Pod's account is there", || match code(cluster, &account) {
+        200 => Ok(()),
+        seen => Err(seen.to_string()),
+    });
     send(cluster, &Call::post("/api/v1/namespaces/default/pods", &pod));
     wait_until("the Pod runs", || {
         let object = send(cluster, &Call::get("/api/v1/namespaces/default/pods/user"));
