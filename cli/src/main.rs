@@ -12,6 +12,7 @@ mod data_dir;
 mod demo;
 mod doctor;
 mod down;
+mod heap;
 mod image;
 mod insight;
 mod join;

@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use futures::future::{Either, select};
 use kactor_cluster::host::HostRole;
 use kactor_ingress::Ports;
-use kactor_runtime::env::{Env, Machine};
+use kactor_runtime::env::{Env, Lane, Machine};
 use kactor_store::Store;
 use serde_json::Value;
 
@@ -68,6 +68,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     let machine = Machine::start();
     let env = machine.env().clone();
+    env.spawn(Lane::Blocking, crate::heap::keep_trimmed(env.clone()));
     let started = async {
         let kept = match invitation {
             Some(invitation) if worker::is_to_join(&dir, kept.as_ref(), env.wall()) => {
