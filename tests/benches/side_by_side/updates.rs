@@ -1,7 +1,7 @@
 //! What is left of many changes to few objects: memory and disk afterwards, and after a restart.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kactor_tests::harness::{Access, Call, Cluster, Runtime};
 use serde_json::json;
@@ -12,6 +12,8 @@ use crate::{CONFIGS, answers, send_all, soon, usage};
 const OBJECTS: usize = 100;
 const UPDATES: usize = 100_000;
 const OBJECT_BYTES: usize = 3_000;
+/// The leader halves the past every five seconds, until it is small; what is free is given back every thirty.
+const SETTLE: Duration = Duration::from_secs(40);
 
 pub async fn measure(rows: &mut Vec<Row>) {
     let mut cluster = Cluster::start(Runtime::None);
@@ -27,6 +29,8 @@ pub async fn measure(rows: &mut Vec<Row>) {
     send_all(&access, UPDATES, update).await;
     let what = format!("{UPDATES} updates of {OBJECTS} objects: memory, disk");
     rows.push(Row::of(&what, taken(&cluster), &format!("before: {before}")));
+    tokio::time::sleep(SETTLE).await;
+    rows.push(Row::of(&format!("the same {} s later", SETTLE.as_secs()), taken(&cluster), ""));
     cluster.kill();
     cluster.spawn();
     soon(Instant::now(), || answers(&cluster, "/readyz", |it| it == "ok")).await;
