@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use kactor_protocol::node::Feed;
@@ -93,7 +94,7 @@ fn local_service(endpoints: &[(Ipv4Addr, &str)]) -> View {
 
 /// What is answered to a new client there, if anything.
 fn ask(to: (Ipv4Addr, u16)) -> Option<String> {
-    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let socket = new_client();
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     socket.connect(to).unwrap();
     socket.send(b"?").ok()?;
@@ -104,11 +105,17 @@ fn ask(to: (Ipv4Addr, u16)) -> Option<String> {
 
 /// How the kernel is told that nobody is there.
 fn refusal(to: (Ipv4Addr, u16)) -> Option<ErrorKind> {
-    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let socket = new_client();
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     socket.connect(to).unwrap();
     socket.send(b"?").unwrap();
     socket.recv(&mut [0; 16]).err().map(|it| it.kind())
+}
+
+/// On a port that no client had before: the kernel sends one that it remembers to where the rules of that time did.
+fn new_client() -> UdpSocket {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, NEXT_PORT.fetch_add(1, Ordering::Relaxed))).unwrap()
 }
 
 /// Who answers 40 clients.
