@@ -1,6 +1,8 @@
 # Control hosts end in the middle of a write to their disk, or have no room for it: each comes back, and all that was acknowledged is there.
 name: ends
 hosts: 3+0
+objects:
+  - {apiVersion: v1, kind: ConfigMap, metadata: {name: early}}
 faults:
   - at 1s crash c1 at any write for 3s
   - at 1s write 30 objects of 2kB
@@ -11,4 +13,7 @@ faults:
   - at 8s crash c2 at any write for 3s
   - at 8s crash c3 at any write for 3s
   - at 8s write 30 objects of 2kB
+  - at 11s delete configmap/early
+expect:
+  - configmap/early is gone within 1m
 lasts: 12s
