@@ -259,18 +259,20 @@ pub(crate) fn bump_generation(new: &mut Value, old: &Value, changed: bool) {
 /// How `status` is written: `new` keeps its status, labels, annotations and finalizers, as upstream's status
 /// strategies let pass; everything else is the old object's.
 pub(crate) fn only_status(new: &mut Value, old: &Value) {
-    let mut kept = old.clone();
-    for field in [
-        "status",
-        "metadata.labels",
-        "metadata.annotations",
-        "metadata.finalizers",
-        "metadata.managedFields",
-        "metadata.resourceVersion",
-    ] {
-        tree::copy(&mut kept, new, field);
+    keep_but(new, old, &["metadata", "status"]);
+    let passing = ["labels", "annotations", "finalizers", "managedFields", "resourceVersion"];
+    keep_but(tree::place(new, "metadata"), tree::at(old, "metadata"), &passing);
+}
+
+/// Makes all fields of `new` but these what they are in `old`. Most are already, and are not copied.
+fn keep_but(new: &mut Value, old: &Value, passing: &[&str]) {
+    let (new, passes) = (tree::object(new), |name: &str| passing.contains(&name));
+    new.retain(|name, it| if passes(name) { !it.is_null() } else { old.get(name) == Some(it) });
+    for (name, it) in tree::entries(old, "").filter(|it| !passes(it.0)) {
+        if !new.contains_key(name) {
+            new.insert(name.to_owned(), it.clone());
+        }
     }
-    *new = kept;
 }
 
 /// How `status` is written where upstream lets nothing of the metadata pass with it.

@@ -96,13 +96,13 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
 pub fn update_fields(schema: &Schema, live: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
     let mut managers = Managers::requested(live, new, writer.subresource);
     entries::take(new);
-    let mut old = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
-    entries::take(&mut old);
     let identity = Identity::of(writer, Operation::Update);
-    let change = Change::between(schema, &old, new);
+    // The live object's managedFields count as removed, which takes nothing from anybody.
+    let change = Change::between(schema, live.unwrap_or(&Value::Object(Map::new())), new);
     managers.lose(&change, None);
-    let taken = change.taken.difference_below(writer.ignored);
-    managers.take_over(identity, entries::without_stripped(&taken), writer);
+    let mut taken = change.taken;
+    taken.remove_below(writer.ignored);
+    managers.take_over(identity, entries::without_stripped(taken), writer);
     managers.cap();
     managers.write(new);
 }
@@ -129,7 +129,7 @@ pub fn apply(
     let last = managers.fields(&identity);
     let settable = &strip_ignored(schema, config, writer.ignored);
     let named = typed::fields_of(schema.root(), settable).map_err(ApplyError::Invalid)?;
-    let named = entries::without_stripped(&named.difference_below(writer.ignored));
+    let named = entries::without_stripped(named.difference_below(writer.ignored));
     managers.set(identity.clone(), named, writer);
 
     let merged = typed::merge(Some(schema.root()), &old, settable);
@@ -177,7 +177,8 @@ struct Change {
 impl Change {
     fn between(schema: &Schema, old: &Value, new: &Value) -> Change {
         let compared = typed::compare(schema.root(), old, new);
-        let taken = compared.added.children.union(&compared.modified.children);
+        let mut taken = compared.added.children;
+        taken.add(compared.modified.children);
         Change { taken, removed: compared.removed.children }
     }
 }

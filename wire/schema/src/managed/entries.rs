@@ -32,8 +32,9 @@ static STRIPPED: LazyLock<FieldSet> = LazyLock::new(|| {
     ])
 });
 
-pub(super) fn without_stripped(fields: &FieldSet) -> FieldSet {
-    fields.difference(&STRIPPED)
+pub(super) fn without_stripped(mut fields: FieldSet) -> FieldSet {
+    fields.remove(&STRIPPED);
+    fields
 }
 
 /// Takes managedFields out of an object.
@@ -177,7 +178,10 @@ impl Managers {
     /// An updater owns this too; its time moves only when it took something.
     pub fn take_over(&mut self, identity: Identity, taken: FieldSet, writer: &Writer<'_>) {
         if !taken.is_empty() {
-            let fields = self.fields(&identity).union(&taken);
+            let mut fields = taken;
+            if let Some(before) = self.entries.remove(&identity) {
+                fields.add(before.fields);
+            }
             self.set(identity, fields, writer);
         }
     }
@@ -186,9 +190,9 @@ impl Managers {
     pub fn lose(&mut self, change: &Change, applier: Option<&Identity>) {
         for (identity, owned) in &mut self.entries {
             if Some(identity) != applier {
-                owned.fields = owned.fields.difference(&change.taken);
+                owned.fields.remove(&change.taken);
             }
-            owned.fields = owned.fields.difference(&change.removed);
+            owned.fields.remove(&change.removed);
         }
         self.entries.retain(|_, owned| !owned.fields.is_empty());
     }
@@ -211,7 +215,7 @@ impl Managers {
         let everything = typed::compare(schema.root(), &Value::Object(Map::new()), old);
         let writer = Writer { manager: BEFORE_FIRST_APPLY, subresource: "", ..*writer };
         let identity = Identity::of(&writer, Operation::Update);
-        self.take_over(identity, without_stripped(&everything.added.children), &writer);
+        self.take_over(identity, without_stripped(everything.added.children), &writer);
     }
 
     /// Whether the same managers own the same fields, whenever they took them.
@@ -304,8 +308,8 @@ impl Owned {
             },
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
-            "fieldsV1": self.fields.encode(),
         });
+        entry["fieldsV1"] = self.fields.encode(); // `json!` would copy it
         if !self.time.is_empty() {
             entry["time"] = json!(self.time);
         }

@@ -32,7 +32,7 @@ pub struct FieldSetError(String);
 
 impl Element {
     pub fn field(name: &str) -> Element {
-        Element(format!("f:{name}").into())
+        Element(["f:", name].concat().into())
     }
 
     /// An element of a map list, by its key fields.
@@ -119,35 +119,63 @@ impl FieldSet {
 
     pub fn union(&self, other: &FieldSet) -> FieldSet {
         let mut result = self.clone();
-        for (element, theirs) in &other.entries {
-            let ours = result.entries.entry(element.clone()).or_default();
-            ours.member |= theirs.member;
-            ours.children = ours.children.union(&theirs.children);
-        }
+        result.add(other.clone());
         result
     }
 
     /// What is in this set and not in the other; a path does not speak for those under it.
     pub fn difference(&self, other: &FieldSet) -> FieldSet {
-        self.zip(other, |ours, theirs| Entry {
-            member: ours.member && !theirs.is_some_and(|theirs| theirs.member),
-            children: match theirs {
-                Some(theirs) => ours.children.difference(&theirs.children),
-                None => ours.children.clone(),
-            },
-        })
+        let mut result = self.clone();
+        result.remove(other);
+        result
     }
 
     /// What is in this set and not in the other nor under one of its paths.
     pub fn difference_below(&self, other: &FieldSet) -> FieldSet {
-        self.zip(other, |ours, theirs| match theirs {
-            None => ours.clone(),
-            Some(theirs) if theirs.member => Entry::default(),
-            Some(theirs) => Entry {
-                member: ours.member,
-                children: ours.children.difference_below(&theirs.children),
-            },
-        })
+        let mut result = self.clone();
+        result.remove_below(other);
+        result
+    }
+
+    /// [`FieldSet::union`], in place.
+    pub(super) fn add(&mut self, other: FieldSet) {
+        if self.is_empty() {
+            *self = other;
+            return;
+        }
+        for (element, theirs) in other.entries {
+            let ours = self.entries.entry(element).or_default();
+            ours.member |= theirs.member;
+            ours.children.add(theirs.children);
+        }
+    }
+
+    /// [`FieldSet::difference`], in place.
+    pub(super) fn remove(&mut self, other: &FieldSet) {
+        self.change_shared(other, |ours, theirs| {
+            ours.member &= !theirs.member;
+            ours.children.remove(&theirs.children);
+        });
+    }
+
+    /// [`FieldSet::difference_below`], in place.
+    pub(super) fn remove_below(&mut self, other: &FieldSet) {
+        self.change_shared(other, |ours, theirs| match theirs.member {
+            true => *ours = Entry::default(),
+            false => ours.children.remove_below(&theirs.children),
+        });
+    }
+
+    fn change_shared(&mut self, other: &FieldSet, change: impl Fn(&mut Entry, &Entry)) {
+        if other.is_empty() {
+            return;
+        }
+        self.entries.retain(|element, ours| {
+            if let Some(theirs) = other.entries.get(element) {
+                change(ours, theirs);
+            }
+            !ours.is_empty()
+        });
     }
 
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {

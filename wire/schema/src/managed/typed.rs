@@ -280,9 +280,14 @@ fn compare_parts(
         Some(children) => {
             whole.member = old.is_some() != new.is_some() && presence == Presence::Optional;
             for (element, below) in children {
-                comparison.added.children.insert(element.clone(), below.added);
-                comparison.modified.children.insert(element.clone(), below.modified);
-                comparison.removed.children.insert(element, below.removed);
+                let sides = [
+                    (&mut comparison.added, below.added),
+                    (&mut comparison.modified, below.modified),
+                    (&mut comparison.removed, below.removed),
+                ];
+                for (side, entry) in sides.into_iter().filter(|it| !it.1.is_empty()) {
+                    side.children.insert(element.clone(), entry);
+                }
             }
         }
     }
@@ -298,8 +303,9 @@ fn named_children(
     if old.is_empty() && new.is_empty() {
         return None;
     }
-    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let compared = names.into_iter().map(|name| {
+    let changed = new.iter().filter(|(name, it)| old.get(*name) != Some(it)).map(|it| it.0);
+    let gone = old.keys().filter(|name| !new.contains_key(*name));
+    let compared = changed.chain(gone).map(|name| {
         let below = node.and_then(|node| node.child(name));
         let presence = Presence::of(node, name);
         (Element::field(name), compare_parts(below, presence, old.get(name), new.get(name)))
