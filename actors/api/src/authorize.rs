@@ -80,7 +80,7 @@ impl Authorizers {
         let NodeMirror { pods, volumes, attachments, graph } = &mut *guard;
         pods.drain(store, |step| match step {
             Step::Reset => graph.forget_pods(),
-            Step::Put(it) => match serde_json::from_slice::<Value>(&it.value.body) {
+            Step::Put(it) => match node::NAMING.read(&it.value.body) {
                 Ok(pod) => graph.set(it.key.namespace(), it.key.name(), Some(&pod)),
                 Err(_) => graph.set(it.key.namespace(), it.key.name(), None),
             },

@@ -262,7 +262,7 @@ fn decide(
         }
         let precondition =
             Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
-        let put = writing.put(&current.key, &new, precondition)?;
+        let put = writing.put(&current.key, &mut new.clone(), precondition)?;
         return Ok((Plan { guards: Vec::new(), writes: vec![put] }, deleted(new, false)));
     }
     let precondition = Precondition::UidAndRevision(current.value.uid.clone(), current.modified);

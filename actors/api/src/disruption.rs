@@ -72,7 +72,7 @@ fn take(api: &Api, request: &Request, stored: &Stored, budget: &Value) -> Result
     let mut taken = budget.clone();
     tree::put(&mut taken, ALLOWED, allowed - 1);
     let precondition = Precondition::UidAndRevision(stored.value.uid.clone(), stored.modified);
-    let put = Writing::new(api, request, kind, None).put(&key, &taken, precondition)?;
+    let put = Writing::new(api, request, kind, None).put(&key, &mut taken, precondition)?;
     Ok(Plan { guards: Vec::new(), writes: vec![put] })
 }
 

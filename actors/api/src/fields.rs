@@ -328,19 +328,19 @@ impl Authorship<'_> {
 
 /// Whether a write would change nothing: all is equal but the revision and the times in managedFields.
 pub(crate) fn is_unchanged(new: &Value, old: &Value) -> bool {
-    let bare = |object: &Value| {
-        let mut metadata = tree::at(object, "metadata").clone();
-        tree::remove(&mut metadata, "resourceVersion");
-        tree::each_mut(&mut metadata, "managedFields")
-            .for_each(|it| drop(tree::remove(it, "time")));
-        metadata
-    };
-    let (Some(new_fields), Some(old_fields)) = (new.as_object(), old.as_object()) else {
-        return new == old;
-    };
-    let beside =
-        |(key, value): (&String, &Value)| key == "metadata" || old_fields.get(key) == Some(value);
-    new_fields.len() == old_fields.len() && new_fields.iter().all(beside) && bare(new) == bare(old)
+    let (new_metadata, old_metadata) = (tree::at(new, "metadata"), tree::at(old, "metadata"));
+    let entries = |metadata| tree::list(metadata, "managedFields");
+    let (new_entries, old_entries) = (entries(new_metadata), entries(old_metadata));
+    is_equal_but(new, old, &["metadata"])
+        && is_equal_but(new_metadata, old_metadata, &["resourceVersion", "managedFields"])
+        && new_entries.len() == old_entries.len()
+        && new_entries.iter().zip(old_entries).all(|(new, old)| is_equal_but(new, old, &["time"]))
+}
+
+fn is_equal_but(a: &Value, b: &Value, left_out: &[&str]) -> bool {
+    let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return a == b };
+    let counts = |(name, _): &(&String, &Value)| !left_out.contains(&name.as_str());
+    a.iter().filter(counts).eq(b.iter().filter(counts))
 }
 
 /// Notes in `new` who owns what the write changed.

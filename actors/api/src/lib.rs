@@ -24,6 +24,7 @@ mod delegates;
 mod delete;
 mod disruption;
 mod encrypt;
+mod excerpt;
 mod fields;
 mod flow_control;
 mod freshness;
@@ -69,6 +70,7 @@ pub use config_file::ConfigError;
 pub use config_file::parse as config_document;
 pub use delegates::{Delegate, Delegates};
 pub use encrypt::EncryptionKey;
+pub use excerpt::without_managed_fields;
 pub use flow_control::{
     About, Asking, Flow, FlowControl, FlowSchema, LevelLimit, PriorityLevel, Queuing,
 };

@@ -219,12 +219,18 @@ impl<'a> ListWriter<'a> {
     /// Whether the object is selected, and so was added.
     fn add(&mut self, stored: &Stored, selection: &Selection) -> Result<bool, Status> {
         let at = stored.modified;
-        if self.form == Form::Object
-            && selection.is_everything()
-            && let Some(body) = self.api.as_stored(self.kind, stored)?
-        {
-            self.push(|open| splice::append_item(open, &body, at));
-            return Ok(true);
+        if let Some(body) = self.api.as_stored(self.kind, stored)? {
+            let is_selected = match selection.is_everything() {
+                true => Some(true),
+                false => selection.glance(stored),
+            };
+            if is_selected == Some(false) || selection.refuses_labels_of(&body) {
+                return Ok(false);
+            }
+            if self.form == Form::Object && is_selected == Some(true) {
+                self.push(|open| splice::append_item(open, &body, at));
+                return Ok(true);
+            }
         }
         let mut tree = self.api.tree(self.kind, stored, at)?;
         if !selection.matches(&tree) {

@@ -97,7 +97,7 @@ impl Api {
     }
 
     /// The stored bytes, decrypted.
-    fn plain(&self, stored: &Stored) -> Result<Bytes, Status> {
+    pub(crate) fn plain(&self, stored: &Stored) -> Result<Bytes, Status> {
         self.cipher()
             .open(&stored.key, stored.value.flags, &stored.value.body)
             .map_err(|error| Status::internal(&error.to_string()))

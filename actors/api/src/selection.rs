@@ -15,6 +15,7 @@ use kactor_store::{Compacted, Store, Stored, Watch};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::excerpt::Excerpt::{self, Only, Whole};
 use crate::request::Resource;
 
 /// What the keys of all Pods begin with.
@@ -100,6 +101,21 @@ impl Selection {
 
     pub fn has_key(&self, key: &Key) -> bool {
         self.key.as_ref().is_none_or(|it| it == key)
+    }
+
+    /// Whether the stored object is selected, where its node tells: that is found without parsing the rest.
+    pub fn glance(&self, stored: &Stored) -> Option<bool> {
+        let node = self.node.as_deref()?;
+        let is_all = self.labels.is_everything() && self.fields.terms.len() == 1;
+        let is_there = node_of(stored).as_deref() == Some(node);
+        (is_all || !is_there).then_some(is_there)
+    }
+
+    /// Whether the labels in this body rule it out.
+    pub fn refuses_labels_of(&self, body: &[u8]) -> bool {
+        const LABELS: Excerpt = Only(&[("metadata", Only(&[("labels", Whole)]))]);
+        !self.labels.is_everything()
+            && LABELS.read(body).is_ok_and(|it| !self.labels.matches(meta::labels(&it)))
     }
 
     pub fn matches(&self, object: &Value) -> bool {

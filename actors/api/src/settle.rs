@@ -4,12 +4,10 @@
 //! that only look, and validating webhooks. What a webhook changed is prepared anew, as if the client had sent it. What is
 //! given out to the object comes later, below `write/`, after the last wait.
 
-use std::borrow::Cow;
-
 use kactor_objects::registry::{Access, Subresource};
 use kactor_objects::status::Status;
 use kactor_objects::writes::{self, Birth};
-use kactor_objects::{FieldError, scale, tree};
+use kactor_objects::{FieldError, tree};
 use serde_json::Value;
 
 use crate::authorize::escalation;
@@ -65,7 +63,7 @@ impl Writing<'_> {
             escalation::check((api, rights), &request.caller.user, &request.resource, old, object)
         });
         checked.await?;
-        let (body, old_body) = (self.body(object), old.map(|it| self.body(it)));
+        let (body, old_body) = (self.shown(object), old.map(|it| self.shown(it)));
         occasion.validate(Some(&*body), old_body.as_deref(), &mut told).await?;
         Ok(told)
     }
@@ -111,7 +109,7 @@ impl Writing<'_> {
         if mutation.concerns_nobody() {
             return Ok(());
         }
-        let old_body = life.old().map(|it| self.body(it));
+        let old_body = life.old().map(|it| self.shown(it));
         let old_body = old_body.as_deref();
         let mut seen = Some(self.unborn(object, life));
         if !occasion.mutate(&mut mutation, &mut seen, old_body, told).await? {
@@ -130,17 +128,9 @@ impl Writing<'_> {
         Ok(())
     }
 
-    /// What the request is about, as its body's kind shows it.
-    fn body<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
-        match self.scale() {
-            Some(_) => Cow::Owned(scale::of(self.kind, object)),
-            None => Cow::Borrowed(object),
-        }
-    }
-
-    /// The same for who may still change it: a new object has no identity yet.
+    /// What the request is about, for who may still change it: a new object has no identity yet.
     fn unborn(&self, object: &Value, life: &Life<'_>) -> Value {
-        let mut seen = self.body(object).into_owned();
+        let mut seen = self.shown(object).into_owned();
         if let Life::Birth(birth) = life {
             tree::remove(&mut seen, "metadata.uid");
             tree::remove(&mut seen, "metadata.creationTimestamp");

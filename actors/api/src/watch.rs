@@ -377,6 +377,9 @@ impl ObjectWatch {
         if self.selection.is_everything() {
             return true;
         }
+        if let Some(is_selected) = self.selection.glance(stored) {
+            return is_selected;
+        }
         let tree = self.api.shared_tree(&self.served.kind, stored);
         tree.is_ok_and(|it| self.selection.matches(&it))
     }

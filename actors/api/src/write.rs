@@ -5,6 +5,8 @@
 //! Steps, in upstream's order: decode, strict check, preparation, admission and checks (`settle.rs`), managedFields, and the
 //! transaction. A write that would change nothing writes nothing and answers what stands.
 
+use std::borrow::Cow;
+
 use kactor_objects::registry::{Access, Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_objects::{meta, scale, tree};
@@ -72,36 +74,53 @@ impl<'a> Writing<'a> {
     }
 
     /// The object as the body's kind shows it.
-    pub fn shown(&self, object: &Value) -> Value {
+    pub fn shown<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
         match self.scale() {
-            Some(_) => scale::of(self.kind, object),
-            None => object.clone(),
+            Some(_) => Cow::Owned(scale::of(self.kind, object)),
+            None => Cow::Borrowed(object),
         }
     }
 
-    /// The write that stores the object: in its stored version, without revision, encrypted when its kind is. What a webhook
+    /// The write that stores the object: in its stored version, and without the revision, which it loses here. What a webhook
     /// converts keeps the version that it has until then (`conversion.rs`).
     pub fn put(
         &self,
         key: &Key,
-        object: &Value,
+        object: &mut Value,
         precondition: Precondition,
     ) -> Result<Write, Status> {
         let row = stored_row(self.kind)?;
-        let mut stored = (row.to_storage)(object.clone());
+        meta::remove_resource_version(object);
         let api_version = match webhook_of(self.kind) {
             Some(_) => self.kind.api_version(),
             None => row.api_version.to_owned(),
         };
-        tree::put(&mut stored, "apiVersion", api_version);
-        tree::put(&mut stored, "kind", row.kind);
-        meta::remove_resource_version(&mut stored);
+        let mut stored = Cow::Borrowed(&*object);
+        let is_as_stored = row.api_version == self.kind.api_version()
+            && (meta::api_version(object), meta::kind(object)) == (row.api_version, row.kind);
+        if !is_as_stored {
+            let mut converted = (row.to_storage)(object.clone());
+            tree::put(&mut converted, "apiVersion", api_version);
+            tree::put(&mut converted, "kind", row.kind);
+            stored = Cow::Owned(converted);
+        }
         // Nobody could read it again, nor a list that it is in.
         if depth(&stored) > DEPTH_MAX {
             let why = format!("the object is nested deeper than {DEPTH_MAX} levels");
             return Err(Status::bad_request(why));
         }
-        let plain = print(&stored);
+        self.put_printed(key, Uid::from(meta::uid(object)), print(&stored), precondition)
+    }
+
+    /// The write that stores these bytes, encrypted when their kind is.
+    pub fn put_printed(
+        &self,
+        key: &Key,
+        uid: Uid,
+        plain: Vec<u8>,
+        precondition: Precondition,
+    ) -> Result<Write, Status> {
+        let row = stored_row(self.kind)?;
         if plain.len() > kactor_protocol::store::OBJECT_BYTES_MAX {
             return Err(Status::request_too_large(kactor_protocol::store::OBJECT_BYTES_MAX));
         }
@@ -111,7 +130,6 @@ impl<'a> Writing<'a> {
         } else {
             (plain.into(), 0)
         };
-        let uid = Uid::from(meta::uid(object));
         let value = StoreValue { storage_version: row.version, flags, uid, body };
         let is_event = row.group.is_empty() && row.resource == "events";
         let expires_at = is_event.then(|| self.api.env().wall().plus(EVENT_LIFE));

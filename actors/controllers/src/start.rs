@@ -95,7 +95,7 @@ fn open_with(api: &Api) -> Open {
     Arc::new(move |stored: &Stored| {
         let value = &stored.value;
         if stored.key.resource() != "secrets" || !stored.key.group().is_empty() {
-            return serde_json::from_slice(&value.body).ok();
+            return kactor_api::without_managed_fields(&value.body);
         }
         let plain = api.open_stored(stored)?;
         let mut secret: Value = serde_json::from_slice(&plain).ok()?;

@@ -15,9 +15,17 @@ use crate::admission::label_by_node;
 use crate::allocate::allocation_key;
 use crate::api::Api;
 use crate::commit::{Decide, Plan};
+use crate::excerpt::Excerpt::{self, AllBut, Nothing, Only, Whole};
 use crate::identity;
 use crate::request::{Request, Response};
 use crate::write::Writing;
+
+/// All that a binding reads or changes of its pod. The rest is not parsed: that would be most of a binding's work.
+const BOUND: Excerpt = Only(&[
+    ("metadata", AllBut(&[("managedFields", Nothing), ("ownerReferences", Nothing)])),
+    ("spec", Only(&[("nodeName", Whole), ("schedulingGates", Whole)])),
+    ("status", Whole),
+]);
 
 /// A pod's way to its node.
 struct Bind<'a> {
@@ -32,13 +40,16 @@ impl Decide for Bind<'_> {
     async fn decide(&self) -> Result<(Plan, ()), Status> {
         let Writing { api, request, kind, .. } = self.writing;
         let current = api.current(request, kind)?;
-        let old = api.tree(kind, &current, current.modified)?;
+        let body = api.plain(&current)?;
+        let unreadable = |why| Status::internal(&format!("{} holds no object: {why}", current.key));
+        let old = BOUND.read(&body).map_err(unreadable)?;
         let mut labelled = self.binding.clone();
         label_by_node(api, self.node, &mut labelled);
-        let new = bound(kind, &current, &old, &labelled, &api.env().wall().rfc3339())?;
-        let precondition =
-            Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
-        let mut writes = vec![self.writing.put(&current.key, &new, precondition)?];
+        let new = bound(kind, &current, old, &labelled, &api.env().wall().rfc3339())?;
+        let new = BOUND.replace(&body, &new).map_err(unreadable)?;
+        let uid = current.value.uid.clone();
+        let precondition = Precondition::UidAndRevision(uid.clone(), current.modified);
+        let mut writes = vec![self.writing.put_printed(&current.key, uid, new, precondition)?];
         writes.extend(allocation_key(self.node).map(|key| Write::Touch { key }));
         Ok((Plan { guards: request.options.guards.clone(), writes }, ()))
     }
@@ -67,11 +78,11 @@ impl Api {
 fn bound(
     kind: &Kind,
     current: &Stored,
-    old: &Value,
+    old: Value,
     binding: &Value,
     now: &str,
 ) -> Result<Value, Status> {
-    let name = meta::name(old);
+    let name = current.key.name();
     let of = GroupResource { group: kind.group, resource: "pods/binding" };
     let conflict = |why: String| Status::conflict(of, name, &why);
     let uid = meta::uid(binding);
@@ -83,17 +94,18 @@ fn bound(
     if !wanted.is_empty() && wanted != found {
         return Err(Status::revision_precondition(kind, name, wanted, &found));
     }
-    if meta::is_terminating(old) {
+    if meta::is_terminating(&old) {
         return Err(conflict(format!("pod {name} is being deleted, cannot be assigned to a host")));
     }
-    let placed = tree::text(old, "spec.nodeName");
+    let placed = tree::text(&old, "spec.nodeName");
     if !placed.is_empty() {
         return Err(conflict(format!("pod {name} is already assigned to node {placed:?}")));
     }
-    if !tree::list(old, "spec.schedulingGates").is_empty() {
+    if !tree::list(&old, "spec.schedulingGates").is_empty() {
         return Err(conflict(format!("pod {name} has non-empty .spec.schedulingGates")));
     }
-    let mut new = old.clone();
+    let generation = meta::generation(&old);
+    let mut new = old;
     tree::put(&mut new, "spec.nodeName", tree::text(binding, "target.name"));
     for (key, value) in tree::entries(binding, "metadata.annotations") {
         meta::put_annotation(&mut new, key, value.as_str().unwrap_or_default());
@@ -102,7 +114,6 @@ fn bound(
         meta::put_label(&mut new, key, value.as_str().unwrap_or_default());
     }
     tree::remove(&mut new, "status.nominatedNodeName");
-    let generation = meta::generation(old);
     let scheduled =
         json!({"type": "PodScheduled", "status": "True", "observedGeneration": generation});
     put_condition(&mut new, scheduled, now);

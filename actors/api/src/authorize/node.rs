@@ -6,12 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_objects::tree;
 use kactor_protocol::node::FOLDER_NODE_LABEL;
 use serde_json::Value;
 
 use super::attributes::{Attributes, Decision};
 use super::policy::{Policy, RoleRef};
+use crate::excerpt::Excerpt::{self, AllBut, Nothing, Only, Whole};
 use crate::request::Resource;
+
+/// What the graph reads of a pod, at each change of each.
+pub(super) const NAMING: Excerpt = Only(&[
+    ("metadata", Only(&[("name", Whole)])),
+    ("spec", AllBut(&[("affinity", Nothing), ("tolerations", Nothing)])),
+    ("status", Only(&[("resourceClaimStatuses", Whole)])),
+]);
 
 /// Which pods are on which node, and what they name.
 #[derive(Debug, Clone, Default)]
@@ -329,9 +338,7 @@ pub(crate) fn decide_by_role(policy: &Policy, attributes: &Attributes) -> Decisi
     if by_graph {
         return refuse;
     }
-    let rules =
-        policy.rules_of(&RoleRef::ClusterRole("system:node".to_owned())).unwrap_or_default();
-    if rules.iter().any(|it| it.allows(attributes)) {
+    if policy.allows(&RoleRef::ClusterRole("system:node".to_owned()), attributes) {
         return Decision::Allow { reason: String::new() };
     }
     refuse
@@ -343,48 +350,43 @@ pub(crate) fn named_by(pod: &Value) -> BTreeSet<Named> {
     let Some(spec) = pod.get("spec") else {
         return out;
     };
-    let items = |at: &Value, field: &str| {
-        at.get(field).and_then(Value::as_array).cloned().unwrap_or_default()
-    };
-    let text = |at: &Value, path: &str| at.pointer(path).and_then(Value::as_str).map(str::to_owned);
-    out.extend(text(spec, "/serviceAccountName").map(Named::ServiceAccount));
+    let text = |at: &Value, path: &str| tree::at(at, path).as_str().map(str::to_owned);
+    out.extend(text(spec, "serviceAccountName").map(Named::ServiceAccount));
     // Those that are made of a template are named in the status.
-    let made = pod.get("status").map(|it| items(it, "resourceClaimStatuses")).unwrap_or_default();
-    for claim in items(spec, "resourceClaims").iter().chain(&made) {
-        out.extend(text(claim, "/resourceClaimName").map(Named::ResourceClaim));
+    let made = tree::list(pod, "status.resourceClaimStatuses");
+    for claim in tree::list(spec, "resourceClaims").iter().chain(made) {
+        out.extend(text(claim, "resourceClaimName").map(Named::ResourceClaim));
     }
     out.extend(
-        items(spec, "imagePullSecrets")
+        tree::list(spec, "imagePullSecrets")
             .iter()
-            .filter_map(|it| text(it, "/name"))
+            .filter_map(|it| text(it, "name"))
             .map(Named::Secret),
     );
-    for volume in items(spec, "volumes") {
-        out.extend(text(&volume, "/secret/secretName").map(Named::Secret));
-        out.extend(text(&volume, "/configMap/name").map(Named::ConfigMap));
-        out.extend(text(&volume, "/csi/nodePublishSecretRef/name").map(Named::Secret));
-        out.extend(text(&volume, "/persistentVolumeClaim/claimName").map(Named::Claim));
+    for volume in tree::list(spec, "volumes") {
+        out.extend(text(volume, "secret.secretName").map(Named::Secret));
+        out.extend(text(volume, "configMap.name").map(Named::ConfigMap));
+        out.extend(text(volume, "csi.nodePublishSecretRef.name").map(Named::Secret));
+        out.extend(text(volume, "persistentVolumeClaim.claimName").map(Named::Claim));
         if volume.get("ephemeral").is_some() {
             let name = |it: &Value, path: &str| text(it, path).unwrap_or_default();
-            let claim = format!("{}-{}", name(pod, "/metadata/name"), name(&volume, "/name"));
+            let claim = format!("{}-{}", name(pod, "metadata.name"), name(volume, "name"));
             out.insert(Named::Claim(claim));
         }
-        for source in volume.get("projected").map(|it| items(it, "sources")).unwrap_or_default() {
-            out.extend(text(&source, "/secret/name").map(Named::Secret));
-            out.extend(text(&source, "/configMap/name").map(Named::ConfigMap));
+        for source in tree::list(volume, "projected.sources") {
+            out.extend(text(source, "secret.name").map(Named::Secret));
+            out.extend(text(source, "configMap.name").map(Named::ConfigMap));
         }
     }
     for field in ["containers", "initContainers", "ephemeralContainers"] {
-        for container in items(spec, field) {
-            for source in items(&container, "envFrom") {
-                out.extend(text(&source, "/secretRef/name").map(Named::Secret));
-                out.extend(text(&source, "/configMapRef/name").map(Named::ConfigMap));
+        for container in tree::list(spec, field) {
+            for source in tree::list(container, "envFrom") {
+                out.extend(text(source, "secretRef.name").map(Named::Secret));
+                out.extend(text(source, "configMapRef.name").map(Named::ConfigMap));
             }
-            for variable in items(&container, "env") {
-                out.extend(text(&variable, "/valueFrom/secretKeyRef/name").map(Named::Secret));
-                out.extend(
-                    text(&variable, "/valueFrom/configMapKeyRef/name").map(Named::ConfigMap),
-                );
+            for variable in tree::list(container, "env") {
+                out.extend(text(variable, "valueFrom.secretKeyRef.name").map(Named::Secret));
+                out.extend(text(variable, "valueFrom.configMapKeyRef.name").map(Named::ConfigMap));
             }
         }
     }

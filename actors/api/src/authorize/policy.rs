@@ -132,7 +132,7 @@ impl Policy {
         rules
     }
 
-    fn allows(&self, role: &RoleRef, attributes: &Attributes) -> bool {
+    pub(super) fn allows(&self, role: &RoleRef, attributes: &Attributes) -> bool {
         let own = match role {
             RoleRef::ClusterRole(name) => {
                 self.cluster_roles.get(name).map(|it| (&it.rules, Some(it)))

@@ -91,7 +91,7 @@ impl Writing<'_> {
         let mut object = object;
         let mut plan = Plan { guards: self.admission(None).guards(&object)?, writes: Vec::new() };
         let beside = self.admission(None).allocate(&mut object)?;
-        plan.writes.push(self.put(&key, &object, Precondition::Absent)?);
+        plan.writes.push(self.put(&key, &mut object, Precondition::Absent)?);
         plan.writes.extend(beside);
         Ok((plan, Decided { object, revision: None, code, told }))
     }

@@ -114,7 +114,7 @@ impl Writing<'_> {
             plan.writes.extend(self.admission(Some(&old)).give_back()?);
             return Ok((plan, Decided { object: new, ..unchanged }));
         }
-        plan.writes.push(self.put(&current.key, &new, precondition)?);
+        plan.writes.push(self.put(&current.key, &mut new, precondition)?);
         plan.writes.extend(beside);
         Ok((plan, Decided { object: new, ..unchanged }))
     }
