@@ -111,7 +111,7 @@ impl ControlPlane {
         };
         system.start(row, teller)?.open_to_asks::<HeardNodes>();
         let (api, pulses) = (self.api.clone(), pulses.clone());
-        let row = Child::new("node-leases", Lane::Control);
+        let row = Child::new("node-leases", Lane::Api);
         system.start(row, move || LeaseActor::new(api.clone(), pulses.clone()))?;
         Ok(context)
     }

@@ -6,11 +6,13 @@
 
 use std::future::Future;
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use kactor_protocol::time::Timestamp;
 
 mod disk;
@@ -43,6 +45,8 @@ pub enum Lane {
     Node,
     /// Blocking work of a node (mounts, unpacking): it may block.
     Blocking,
+    /// The many requests that the control plane's actors ask of the API: nodes' calls, bindings, Leases, Events.
+    Api,
 }
 
 /// Wall time for what people read, monotonic time for what must not jump.
@@ -163,6 +167,15 @@ impl TaskHandle {
     }
 }
 
+/// Aborts its task when it is dropped.
+struct Aborting(TaskHandle);
+
+impl Drop for Aborting {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
 /// Everything outside the program, as one cloneable value.
 #[derive(Clone)]
 pub struct Env {
@@ -206,6 +219,23 @@ impl Env {
             let _ = done.send(work.await); // Who asked may have gone.
         });
         result.await.ok()
+    }
+
+    /// Awaits `work` as if it ran here, while it takes the time of `lane`: it ends when it is dropped, and its panic is the
+    /// waiter's. On a machine that stops it never ends.
+    pub async fn on<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let (done, result) = tokio::sync::oneshot::channel();
+        let _task = Aborting(self.spawn(lane, async move {
+            let _ = done.send(AssertUnwindSafe(work).catch_unwind().await); // Who asked may have gone.
+        }));
+        match result.await {
+            Ok(ended) => ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => std::future::pending().await,
+        }
     }
 
     pub fn random_u64(&self) -> u64 {

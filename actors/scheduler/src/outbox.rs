@@ -1,7 +1,7 @@
 //! Requests that wait their turn: few are under way at once, and of one key only the newest is sent.
 //!
-//! An actor's futures run in one turn of its lane. With thousands of them nodes' sessions, which share the lane, were not
-//! heard in time, and each node that counted as lost had more Pods refused.
+//! Nodes' requests wait on the same lane. Behind thousands of the scheduler's they would not be heard in time, and each node
+//! that counts as lost has more Pods refused.
 
 use std::collections::BTreeMap;
 

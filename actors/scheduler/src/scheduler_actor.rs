@@ -223,13 +223,22 @@ impl SchedulerActor {
         Sender { api: self.host.api.clone(), reign: self.reign, trace }
     }
 
+    /// Requests cost more than the decisions that lead to them: the next Pods are placed meanwhile.
+    fn aside<W>(&self, requests: W) -> impl Future<Output = W::Output> + use<W>
+    where
+        W: Future<Output: Send> + Send + 'static,
+    {
+        let env = self.host.system.env().clone();
+        async move { env.on(Lane::Api, requests).await }
+    }
+
     /// `began`: when the step began that chose the node.
     fn bind(&self, request: BindRequest, began: Duration, ctx: &mut Context<Self>) {
         let (sender, era) = (self.sender(), self.era);
-        let work = async move {
+        let work = self.aside(async move {
             let outcome = sender.bind(&request).await;
             (request, outcome)
-        };
+        });
         ctx.spawn(work.into_actor(self).map(move |(request, (outcome, why)), actor, ctx| {
             actor.bindings.ended();
             actor.send_waiting(ctx);
@@ -298,10 +307,10 @@ impl SchedulerActor {
         self.host.figures.preempted(request.victims.len());
         let (sender, era) = (self.sender(), self.era);
         let now = self.host.system.env().wall().to_string();
-        let work = async move {
+        let work = self.aside(async move {
             let outcome = sender.preempt(&request, &now).await;
             (request, outcome)
-        };
+        });
         ctx.spawn(work.into_actor(self).map(move |(request, (gone, refused)), actor, ctx| {
             actor.preemptions.ended();
             actor.send_waiting(ctx);
@@ -374,12 +383,12 @@ impl SchedulerActor {
     fn tell_refused(&self, Refused { uid, note, nominated }: Refused, ctx: &mut Context<Self>) {
         let (sender, pod) = (self.sender(), note.about.clone());
         let change = self.refused_status(&pod, note.message.clone(), nominated);
-        let work = async move {
+        let work = self.aside(async move {
             match change {
                 Some(status) => sender.patch_status(&pod, &uid, status).await,
                 None => Ok(()),
             }
-        };
+        });
         ctx.spawn(work.into_actor(self).map(move |result, actor, ctx| {
             if let Err(status) = result {
                 tracing::debug!(status = status.message, "PodScheduled was not told");

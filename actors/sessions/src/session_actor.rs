@@ -13,6 +13,7 @@ use kactor_protocol::node::{
 };
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::Origin;
+use kactor_runtime::env::Lane;
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
@@ -119,7 +120,9 @@ impl Handler<Ask<CallApi>> for SessionActor {
         let reply_by = ask.deadline.min(self.deadline_of_calls());
         let request = call::request(&self.node, ask.body, ask.trail.trace, reply_by);
         let api = self.context.api.clone();
-        let work = ask.trail.follow(async move { call::reply(api.handle(request).await) });
+        let env = api.env().clone();
+        let handled = ask.trail.follow(async move { call::reply(api.handle(request).await) });
+        let work = async move { env.on(Lane::Api, handled).await };
         let token = ask.reply;
         ctx.spawn(work.into_actor(self).map(move |reply, actor, _| {
             actor.answered(&reply, what);

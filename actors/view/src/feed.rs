@@ -5,6 +5,7 @@
 //! deciders are level-triggered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Reign, Revision};
@@ -17,6 +18,8 @@ use crate::view::{Changed, ClusterView, Current};
 
 /// Changes kept for one subscriber that does not ask.
 const PENDING_MAX: usize = 8192;
+/// Changes taken over in a row at most: then subscribers have their turn, or each would have to look at everything after a burst.
+const CHANGES_PER_TURN_MAX: usize = 512;
 /// Objects of one page while everything is read.
 const PAGE_LEN: usize = 512;
 
@@ -120,7 +123,12 @@ impl SharedView {
                 continue; // it was compacted while it was read
             };
             let Ok(mut watch) = store.watch("/", revision) else { continue };
+            let mut n_taken = 0;
             let closed = loop {
+                n_taken += 1;
+                if n_taken % CHANGES_PER_TURN_MAX == 0 {
+                    yield_now().await;
+                }
                 match watch.next().await {
                     Ok(WatchItem::Change(change)) => {
                         self.apply(change.revision, &change.key, change.current.as_ref(), &open);
@@ -185,6 +193,19 @@ impl SharedView {
         Arc::make_mut(&mut locked(&self.shared.view)).advance(revision);
         self.shared.reached.send_replace(revision);
     }
+}
+
+/// Lets the lane's other tasks run.
+async fn yield_now() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 fn take(

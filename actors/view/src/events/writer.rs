@@ -44,7 +44,7 @@ impl EventWriter {
     /// Its task ends with the last clone.
     pub fn start(env: &Env, view: SharedView, write: Write) -> Self {
         let (queue, said) = mpsc::channel(QUEUE_LEN_MAX);
-        env.spawn(Lane::Control, write_all(env.clone(), said, write));
+        env.spawn(Lane::Api, write_all(env.clone(), said, write));
         Self { view, queue, n_dropped: Arc::default() }
     }
 

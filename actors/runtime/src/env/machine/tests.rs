@@ -211,3 +211,26 @@ fn a_process_is_fed_and_heard_and_ends_with_its_children_when_nobody_waits() {
     machine.block_on(gone).unwrap();
     assert!(ended(), "a child outlives who started it");
 }
+
+#[test]
+fn work_on_another_lane_gives_its_waiter_its_result_or_panic_and_ends_with_it() {
+    use futures::FutureExt;
+
+    let machine = Machine::start();
+    let env = machine.env();
+    let name = async { std::thread::current().name().map(str::to_owned) };
+    assert_eq!(machine.block_on(env.on(Lane::Api, name)).unwrap().as_deref(), Some("api-0"));
+
+    let panics = env.on(Lane::Api, async { std::panic::panic_any("broken") });
+    let caught = machine.block_on(std::panic::AssertUnwindSafe(panics).catch_unwind()).unwrap();
+    assert_eq!(caught.map(|(): ()| ()).unwrap_err().downcast_ref::<&str>(), Some(&"broken"));
+
+    let (sender, said) = signal();
+    let goodbye = SaysGoodbye(sender);
+    let waits = async move {
+        let _goodbye = goodbye;
+        std::future::pending::<()>().await;
+    };
+    assert_eq!(env.on(Lane::Api, waits).now_or_never(), None);
+    assert_eq!(soon(&said).as_deref(), Some("dropped"));
+}
