@@ -12,3 +12,7 @@ mod scenarios;
 mod whole_cluster;
 mod worker;
 mod world;
+
+/// As the binary has it: simulations are most of what CI computes.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -61,9 +61,12 @@ fn a_security_context_is_kept() {
     );
 
     // The harness starts kactor with a signal ignored, as nohup and service managers do.
-    let signals =
-        said(&kubectl, "signals", "grep -E 'Sig(Ign|Blk)' /proc/self/status | tr -d '\\t'", "", "");
-    assert_eq!(signals, "SigBlk:0000000000000000\nSigIgn:0000000000000000\n");
+    // And kactor's allocator switches huge pages off.
+    let script = "grep -E 'Sig(Ign|Blk)|THP' /proc/self/status | tr -d '\\t'";
+    assert_eq!(
+        said(&kubectl, "signals", script, "", ""),
+        "THP_enabled:1\nSigBlk:0000000000000000\nSigIgn:0000000000000000\n"
+    );
 
     let not_root = "securityContext: {runAsNonRoot: true}";
     kubectl.give(&pod("root", "id -u", not_root, "restartPolicy: Never"));
