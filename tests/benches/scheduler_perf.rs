@@ -30,17 +30,23 @@ use kactor_runtime::env::Machine;
 use kactor_tests::harness::kubernetes;
 
 use crate::config::Workload;
-use crate::run::Measured;
+use crate::run::{Measured, Since};
 use crate::subject::{Subject, Whose};
 
-const USAGE: &str = "scheduler_perf [PATTERN] [--shrink N] [--dir FOLDER] [--list]
+/// As the binary has it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const USAGE: &str = "scheduler_perf [PATTERN] [--stored] [--shrink N] [--dir FOLDER] [--list]
   PATTERN     workloads whose name contains it; without a / only those with a threshold (SchedulingBasic)
+  --stored    kactor's clock begins when all Pods are stored, and it sees none before
   --shrink N  divides the numbers of nodes and Pods by N
   --dir       where the data directories are made (the folder for temporary files)
   --list      names the workloads and runs none";
 
 struct Args {
     pattern: String,
+    since: Since,
     shrink: u64,
     dir: PathBuf,
     only_lists: bool,
@@ -50,6 +56,7 @@ impl Args {
     fn parse() -> Option<Self> {
         let mut parsed = Self {
             pattern: "SchedulingBasic".to_owned(),
+            since: Since::FirstCreate,
             shrink: 1,
             dir: std::env::temp_dir(),
             only_lists: false,
@@ -58,6 +65,7 @@ impl Args {
         while let Some(arg) = args.next() {
             match arg.as_str() {
                 "--bench" => {} // cargo says it to every bench
+                "--stored" => parsed.since = Since::AllStored,
                 "--shrink" => parsed.shrink = args.next()?.parse().ok().filter(|it| *it > 0)?,
                 "--dir" => parsed.dir = args.next()?.into(),
                 "--list" => parsed.only_lists = true,
@@ -86,8 +94,8 @@ fn main() {
         if args.only_lists {
             println!("{}", workload.name);
         } else if args.wants(workload) {
-            let own = measure(workload, Whose::Own, &args.dir);
-            let peer = kubernetes::folder().map(|_| measure(workload, Whose::Peer, &args.dir));
+            let own = measure(workload, Whose::Own, &args);
+            let peer = kubernetes::folder().map(|_| measure(workload, Whose::Peer, &args));
             rows.push(Row { workload, own, peer: peer.flatten() });
         }
     }
@@ -103,7 +111,7 @@ struct Row<'a> {
 }
 
 /// Tells where the time went, or why there is no figure, as soon as it is known.
-fn measure(workload: &Workload, whose: Whose, dir: &Path) -> Option<Measured> {
+fn measure(workload: &Workload, whose: Whose, args: &Args) -> Option<Measured> {
     println!("{} on {whose}", workload.name);
     let unsupported = workload.unsupported();
     if !unsupported.is_empty() {
@@ -112,7 +120,7 @@ fn measure(workload: &Workload, whose: Whose, dir: &Path) -> Option<Measured> {
     }
     let machine = Machine::start();
     let ran = machine.block_on(async {
-        run::run(Subject::start(machine.env(), whose, dir).await?, workload).await
+        run::run(Subject::start(machine.env(), whose, &args.dir).await?, workload, args.since).await
     });
     machine.stop();
     let measured = ran.unwrap().inspect_err(|error| println!("    {error:#}")).ok()?;

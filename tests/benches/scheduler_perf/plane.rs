@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ impl Plane {
         let sessions = plane.start().context("starting the controllers")?;
         let alive = Arc::new(Mutex::new(Vec::<String>::new()));
         let (names, clock, pulses) = (alive.clone(), env.clone(), sessions.pulses.clone());
-        env.spawn(Lane::Control, async move {
+        env.spawn(Lane::Links, async move {
             loop {
                 let now = clock.monotonic();
                 for node in names.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -93,6 +94,15 @@ impl Plane {
     /// These nodes are heard of from now on.
     pub fn keep_alive(&self, nodes: &[String]) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(nodes);
+    }
+
+    /// Stops the lane of view, controllers and scheduler until the answer is dropped.
+    pub fn hold(&self) -> SyncSender<()> {
+        let (held, released) = sync_channel(0);
+        self.system.env().spawn(Lane::Control, async move {
+            let _ = released.recv(); // It blocks, which is the point.
+        });
+        held
     }
 
     /// An administrator who has a trace of each request.

@@ -31,7 +31,17 @@ pub struct Measured {
     pub spent: Vec<String>,
 }
 
+/// When the clock begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Since {
+    /// Pods are bound while others are created, as in Kubernetes' CI.
+    FirstCreate,
+    /// Nobody has seen a Pod until all are stored.
+    AllStored,
+}
+
 pub struct Run {
+    since: Since,
     subject: Arc<Subject>,
     workload: Workload,
     bound: Bound,
@@ -45,9 +55,10 @@ pub struct Run {
 }
 
 /// Runs it to its end, and the control plane with it.
-pub async fn run(subject: Subject, workload: &Workload) -> anyhow::Result<Measured> {
+pub async fn run(subject: Subject, workload: &Workload, since: Since) -> anyhow::Result<Measured> {
     let subject = Arc::new(subject);
     let mut run = Run {
+        since,
         bound: subject.bound(),
         subject: subject.clone(),
         workload: workload.clone(),
@@ -141,7 +152,7 @@ impl Run {
         let make = move |it: usize| template.node(first + it, &op);
         let created = create(&self.subject, &core("nodes"), n, make).await?;
         self.subject.keep_alive(&created.names);
-        self.subject.until_untainted().await;
+        self.subject.until_untainted().await?;
         self.n_nodes += n;
         Ok(())
     }
@@ -190,8 +201,15 @@ impl Run {
             self.priority_class(priority).await?;
         }
         let (store, pods) = (self.subject.store(), core("pods").in_namespace(namespace));
-        let before = store.as_ref().map(Spent::until_now);
-        let created = create(&self.subject, &pods, count(op), move |it| template.pod(it)).await?;
+        let waits = self.since == Since::AllStored && op["collectMetrics"] == true;
+        let held = waits.then(|| self.subject.hold()).flatten();
+        let mut before = store.as_ref().map(Spent::until_now);
+        let mut created =
+            create(&self.subject, &pods, count(op), move |it| template.pod(it)).await?;
+        if let Some(_released_here) = held {
+            created.first = created.first.and(Some(created.last));
+            before = store.as_ref().map(Spent::until_now);
+        }
         self.namespaces.entry(namespace.to_owned()).or_default().extend_from_slice(&created.names);
         if op["skipWaitToCompletion"] == true {
             self.left.push((namespace.to_owned(), created.names));
@@ -206,7 +224,7 @@ impl Run {
         let n_pods = created.names.len();
         let creating = created.last.saturating_sub(first);
         let mut spent = vec![format!(
-            "{:.2} s from the first stored Pod to the last binding: {:.2} s while Pods were created, {:.2} s more",
+            "{:.2} s to the last binding: {:.2} s while Pods were created, {:.2} s more",
             took.as_secs_f64(),
             creating.as_secs_f64(),
             took.saturating_sub(creating).as_secs_f64()

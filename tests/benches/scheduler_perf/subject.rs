@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::mpsc::SyncSender;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::plane::Plane;
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// Before a refusal for now is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
+const UNTAINTED_MAX: Duration = Duration::from_secs(300);
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
 #[derive(Clone, Copy)]
@@ -127,14 +129,22 @@ impl Subject {
         }
     }
 
+    /// kactor sees nothing of what is stored until the answer is dropped. The peer is not held.
+    pub fn hold(&self) -> Option<SyncSender<()>> {
+        self.own().map(Plane::hold)
+    }
+
     /// New nodes bear `not-ready` until kactor's controller has seen them; the peer is started without that plugin.
-    pub async fn until_untainted(&self) {
-        let Some(store) = self.store() else { return };
+    pub async fn until_untainted(&self) -> anyhow::Result<()> {
+        let Some(store) = self.store() else { return Ok(()) };
+        let end = self.env.monotonic() + UNTAINTED_MAX;
         let is_tainted = |node: &[u8]| String::from_utf8_lossy(node).contains(NOT_READY);
         let nodes = || store.range("//nodes/", None, usize::MAX, None).expect("it is the newest");
         while nodes().items.iter().any(|it| is_tainted(&it.value.body)) {
+            anyhow::ensure!(self.env.monotonic() < end, "nodes still bear {NOT_READY}");
             self.env.sleep(10 * PAUSE).await;
         }
+        Ok(())
     }
 
     /// The peer's programs end when it is dropped.
