@@ -45,6 +45,7 @@ pub struct Columns {
     pub taints: Vec<Vec<Taint>>,
     pub is_unschedulable: Vec<bool>,
     pub keeps_folders: Vec<bool>,
+    pub features: Vec<Vec<String>>,
     pub allocatable: Vec<Resources>,
     pub requested: Vec<Resources>,
     /// As the scorers count: with defaults for those that ask for nothing.
@@ -194,6 +195,7 @@ impl Columns {
                 taints: self.taints[at].clone(),
                 is_unschedulable: self.is_unschedulable[at],
                 keeps_folders: self.keeps_folders[at],
+                features: self.features[at].clone(),
                 allocatable: self.allocatable[at].clone(),
             });
         }
@@ -219,6 +221,7 @@ impl Columns {
             && self.taints[at] == node.taints
             && self.is_unschedulable[at] == node.is_unschedulable
             && self.keeps_folders[at] == node.keeps_folders()
+            && self.features[at] == node.features
             && self.allocatable[at] == node.allocatable;
         if is_same && self.static_version[at] > 0 {
             return; // a heartbeat
@@ -233,6 +236,7 @@ impl Columns {
         self.taints[at] = node.taints.clone();
         self.is_unschedulable[at] = node.is_unschedulable;
         self.keeps_folders[at] = node.keeps_folders();
+        self.features[at] = node.features.clone();
         self.allocatable[at] = node.allocatable.clone();
         self.clock += 1;
         self.static_version[at] = self.clock;
@@ -260,6 +264,7 @@ impl Columns {
             self.taints.push(Vec::new());
             self.is_unschedulable.push(false);
             self.keeps_folders.push(false);
+            self.features.push(Vec::new());
             self.allocatable.push(Resources::default());
             self.requested.push(Resources::default());
             self.scored.push(Resources::default());

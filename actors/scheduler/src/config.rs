@@ -32,8 +32,7 @@ const WITHOUT_MEANING: &[&str] = &[
     "parallelism",
 ];
 /// What these plugins of Kubernetes do is no plugin's matter here, unless one is registered by the name.
-const NO_PLUGINS: &[&str] =
-    &["GangScheduling", "NodeDeclaredFeatures", "NodeName", "SchedulingGates"];
+const NO_PLUGINS: &[&str] = &["GangScheduling", "NodeName", "SchedulingGates"];
 /// Kubernetes' points and ours; `None`: nobody speaks there.
 const POINTS: &[(&str, Option<Point>)] = &[
     ("preEnqueue", None),

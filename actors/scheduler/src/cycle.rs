@@ -1,8 +1,9 @@
 //! One scheduling cycle: which node is best for a Pod, or why none will do.
 //!
-//! Of many nodes those that look alike are judged once (`by_looks`). Where names decide, as for Pods that keep away from each
-//! other softly, nodes are looked at one by one until enough fit to be compared, each Pod beginning where the last one
-//! ended (kube-scheduler, percentageOfNodesToScore). A refusal has every node's reason. Among equally good nodes a hash of
+//! Of many nodes those that look alike are judged once (`by_looks`). Where names decide scores, as for Pods that keep away from
+//! each other softly, a hundred drawn from all looks are compared. Where looks are too many, or the profile says how many nodes to
+//! compare, nodes are looked at one by one until enough fit, each Pod beginning where the last one ended (kube-scheduler,
+//! percentageOfNodesToScore). A refusal has every node's reason. Among equally good nodes a hash of
 //! seed, Pod and node decides: spread out like chance, the same in every run.
 
 use std::cmp::Reverse;
@@ -112,11 +113,18 @@ fn by_looks(
     }
     evaluations.n_found += nodes.looks.len() as u64;
     evaluations.n_reused += (nodes.n_nodes() - nodes.looks.len()) as u64;
-    let scores = score_crowds(profile, pod, nodes, &crowds, of_names.is_empty())?;
-    let mut ranked: Vec<(i64, &Crowd)> = scores.into_iter().zip(crowds).collect();
-    ranked.sort_by_key(|it| Reverse(it.0));
     let begin = scattered(fingerprint(format!("{seed}/{}", pod.uid).as_bytes()));
     let has_place = |node: usize| of_names.iter().all(|ask| ask(node) == Verdict::Fits);
+    let Some(scores) = score_crowds(profile, pod, nodes, &crowds, of_names.is_empty()) else {
+        if profile.nodes_percent != 0 {
+            return None;
+        }
+        let drawn = draw(&crowds, begin, has_place);
+        evaluations.n_found += drawn.len() as u64;
+        return the_best(pod, nodes, &drawn, &score(profile, pod, nodes, &drawn), seed);
+    };
+    let mut ranked: Vec<(i64, &Crowd)> = scores.into_iter().zip(crowds).collect();
+    ranked.sort_by_key(|it| Reverse(it.0));
     for equals in ranked.chunk_by(|a, b| a.0 == b.0) {
         let nearest = equals.iter().filter_map(|it| it.1.circle(begin).find(|it| has_place(it.1)));
         if let Some((_, node)) = nearest.min_by_key(|it| it.0.wrapping_sub(begin)) {
@@ -136,6 +144,18 @@ fn by_looks(
         }
     }
     None
+}
+
+/// Some [`NODES_MIN`] nodes that fit, of each crowd alike: a node that stands out by what runs on it is not lost among the many.
+fn draw(crowds: &[&Crowd], begin: u64, fits: impl Fn(usize) -> bool) -> Vec<usize> {
+    let mut crowds = crowds.to_vec();
+    crowds.sort_by_key(|it| it.len()); // What small ones cannot give, larger ones do.
+    let mut drawn = Vec::new();
+    for (nth, crowd) in crowds.iter().enumerate() {
+        let share = NODES_MIN.saturating_sub(drawn.len()).div_ceil(crowds.len() - nth).max(1);
+        drawn.extend(crowd.circle(begin).map(|it| it.1).filter(|it| fits(*it)).take(share));
+    }
+    drawn
 }
 
 /// Each crowd's score. `None` if nodes of one crowd may have different ones, or if scores depend on which nodes fit by name.
@@ -221,16 +241,22 @@ fn one_by_one(
     seed: u64,
 ) -> Choice {
     let Ranked { fitting, scores, refusals } = rank(profile, pod, nodes, evaluations);
-    if fitting.is_empty() {
-        return Choice::Nowhere(refusals);
-    }
-    let highest = scores.iter().copied().max().expect("some node fits");
-    let best = best_of(&fitting, &scores);
+    the_best(pod, nodes, &fitting, &scores, seed).unwrap_or(Choice::Nowhere(refusals))
+}
+
+fn the_best(
+    pod: &Seeker,
+    nodes: &Columns,
+    fitting: &[usize],
+    scores: &[i64],
+    seed: u64,
+) -> Option<Choice> {
+    let highest = scores.iter().copied().max()?;
     let before = fingerprint(format!("{seed}/{}/", pod.uid).as_bytes());
     let tie = |node: usize| fingerprint_on(before, nodes.name(node).as_bytes());
-    let equals = fitting.iter().zip(scores).filter(|it| it.1 == highest).map(|it| *it.0);
-    let node = equals.max_by_key(|it| tie(*it)).expect("one has the best score");
-    Choice::Node { node, score: highest, best }
+    let equals = fitting.iter().zip(scores).filter(|it| *it.1 == highest).map(|it| *it.0);
+    let node = equals.max_by_key(|it| tie(*it))?;
+    Some(Choice::Node { node, score: highest, best: best_of(fitting, scores) })
 }
 
 /// One node that fits is not compared with any.

@@ -17,6 +17,7 @@ pub(crate) struct Build {
     pub taints: Vec<Taint>,
     pub is_unschedulable: bool,
     pub keeps_folders: bool,
+    pub features: Vec<String>,
     pub allocatable: Resources,
 }
 

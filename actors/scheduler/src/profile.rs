@@ -8,7 +8,9 @@ use crate::framework::{Bind, Filter, Permit, Plugin, PostFilter, PreBind, Reserv
 use crate::plugins::affinity::InterPodAffinity;
 use crate::plugins::dynamic_resources::DynamicResources;
 use crate::plugins::images::ImageLocality;
-use crate::plugins::node::{NodeAffinity, NodePorts, NodeUnschedulable, TaintToleration};
+use crate::plugins::node::{
+    NodeAffinity, NodeDeclaredFeatures, NodePorts, NodeUnschedulable, TaintToleration,
+};
 use crate::plugins::preemption::DefaultPreemption;
 use crate::plugins::resources::{NodeResourcesBalancedAllocation, NodeResourcesFit};
 use crate::plugins::spread::PodTopologySpread;
@@ -37,6 +39,7 @@ const DEFAULTS: &[(&str, i64)] = &[
     ("NodeResourcesBalancedAllocation", 1),
     ("ImageLocality", 1),
     ("DefaultBinder", 0),
+    ("NodeDeclaredFeatures", 0),
 ];
 
 /// Where plugins speak. Kubernetes has two points for some: one that prepares, one that asks.
@@ -103,6 +106,7 @@ impl Default for Registry {
         let mut registry = Self { plugins: BTreeMap::new() };
         registry.register(Arc::new(PrioritySort));
         registry.register(Arc::new(NodeUnschedulable));
+        registry.register(Arc::new(NodeDeclaredFeatures));
         registry.register(Arc::new(TaintToleration));
         registry.register(Arc::new(NodeAffinity::default()));
         registry.register(Arc::new(NodePorts));

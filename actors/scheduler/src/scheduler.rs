@@ -231,6 +231,7 @@ impl Scheduler {
             (Some(Object::Node(a)), Some(Object::Node(b))) => {
                 let is_same = a.meta.labels == b.meta.labels
                     && a.keeps_folders() == b.keeps_folders()
+                    && a.features == b.features
                     && a.taints == b.taints
                     && a.allocatable == b.allocatable
                     && a.is_unschedulable == b.is_unschedulable;
@@ -390,6 +391,9 @@ impl Scheduler {
         let Some(at) = self.columns.number(node) else { return false };
         let Some(placed) = self.columns.pods[at].get(&seeker.key).cloned() else { return false };
         self.columns.forget(&seeker.key);
+        if self.columns.n_nodes() > cycle::NODES_MIN {
+            self.columns.look(seeker.topology_labels()); // Else spreading would count on each node.
+        }
         let profile = self.profile_of(&seeker.spec.scheduler_name);
         let fits = profile
             .is_some_and(|it| cycle::verdict_on(it, seeker, &self.columns, at) == Verdict::Fits);

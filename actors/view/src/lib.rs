@@ -14,6 +14,7 @@ pub mod cron_jobs;
 pub mod daemon_sets;
 pub mod definitions;
 pub mod devices;
+pub mod disks;
 pub mod ending;
 pub mod events;
 #[cfg(feature = "feed")]

@@ -56,6 +56,8 @@ pub struct Node {
     pub addresses: Vec<String>,
     pub allocatable: Resources,
     pub conditions: Vec<Condition>,
+    /// `status.declaredFeatures`
+    pub features: Vec<String>,
     /// Unique names of the volumes that the node has mounted, and of those that it is told are attached.
     pub volumes_in_use: Vec<String>,
     pub volumes_attached: Vec<String>,
@@ -79,6 +81,7 @@ impl Node {
                 .collect(),
             allocatable: Resources::parse(allocatable),
             conditions: Condition::parse_all(body, "/status/conditions"),
+            features: json::texts(body, "/status/declaredFeatures"),
             volumes_in_use: json::texts(body, "/status/volumesInUse"),
             volumes_attached: json::list(body, "/status/volumesAttached")
                 .iter()

@@ -4,6 +4,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::devices::{self, DeviceClaim};
+use crate::disks::{self, Disk};
 use crate::json;
 use crate::meta::Labels;
 use crate::nodes::{Taint, TaintEffect, image_fingerprint};
@@ -175,6 +176,9 @@ pub struct PodSpec {
     /// Pods of one fingerprint may have claims of their own.
     pub claims: Vec<PodClaim>,
     pub device_claims: Vec<DeviceClaim>,
+    pub disks: Vec<Disk>,
+    /// What its node must declare.
+    pub features: Vec<&'static str>,
     /// Pods of one namespace that have the same labels and affinities to Pods have one fingerprint.
     pub fingerprint: u128,
 }
@@ -217,6 +221,8 @@ impl PodSpec {
             host_ports: host_ports(body, is_host_network),
             claims: persistent_volume_claims::of_pod(body),
             device_claims: devices::of_pod(body),
+            disks: disks::of_pod(body),
+            features: features(body),
             fingerprint: fingerprint(namespace, labels, body),
         }
     }
@@ -254,6 +260,15 @@ fn images(body: &Value) -> Vec<u64> {
     let init = json::list(body, "/spec/initContainers").iter();
     let all = init.chain(json::list(body, "/spec/containers"));
     all.map(|it| image_fingerprint(json::text(it, "/image"))).collect()
+}
+
+/// Of the features that nodes declare, those that a Pod can ask for with Kubernetes' default feature gates.
+fn features(body: &Value) -> Vec<&'static str> {
+    let all =
+        json::list(body, "/spec/initContainers").iter().chain(json::list(body, "/spec/containers"));
+    let mut rules = all.flat_map(|it| json::list(it, "/restartPolicyRules"));
+    let restarts_all = rules.any(|it| json::text(it, "/action") == "RestartAllContainers");
+    restarts_all.then_some("RestartAllContainersOnContainerExits").into_iter().collect()
 }
 
 fn preferred_nodes(body: &Value) -> Vec<NodeTerm> {

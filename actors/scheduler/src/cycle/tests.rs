@@ -101,6 +101,39 @@ fn affinities_name_namespaces_and_select_them_by_labels() {
 }
 
 #[test]
+fn a_pod_goes_to_a_node_that_declares_what_it_needs() {
+    let pod = r#"pod/p .spec.containers=[{"restartPolicyRules":[{"action":"RestartAllContainers"}]}] <- subject"#;
+    let new = r#"node/new .status.declaredFeatures=["A","RestartAllContainersOnContainerExits"]"#;
+    check(&format!("{pod}\nnode/old\n{new}\npod/x cpu=1 node=new"), expect!["new"]);
+    check(
+        &format!("{pod}\nnode/old"),
+        expect!["0/1 nodes are available: 1 node(s) didn't match Pod's required features."],
+    );
+}
+
+#[test]
+fn a_disk_that_pods_name_has_one_writer_on_a_node() {
+    let iscsi = |iqn: &str, reads: bool| format!(r#""iscsi":{{"iqn":"{iqn}","readOnly":{reads}}}"#);
+    let rbd = |monitors: &str| format!(r#""rbd":{{"monitors":[{monitors}],"image":"i"}}"#);
+    let ebs = || r#""awsElasticBlockStore":{"volumeID":"v","readOnly":true}"#.to_owned();
+    for (ours, theirs, fits) in [
+        (iscsi("a", false), iscsi("a", true), false),
+        (iscsi("a", true), iscsi("a", false), false),
+        (iscsi("a", true), iscsi("a", true), true),
+        (iscsi("a", false), iscsi("b", false), true),
+        (rbd(r#""m","n""#), rbd(r#""n""#), false),
+        (rbd(r#""m""#), rbd(r#""n""#), true),
+        (ebs(), ebs(), false),
+    ] {
+        let cluster = format!(
+            "pod/p .spec.volumes=[{{{ours}}}] <- subject\nnode/a\npod/x node=a .spec.volumes=[{{{theirs}}}]"
+        );
+        let refusal = "0/1 nodes are available: 1 node(s) had no available disk.";
+        assert_eq!(chosen(&cluster, 1), if fits { "a" } else { refusal }, "{cluster}");
+    }
+}
+
+#[test]
 fn the_emptier_node_is_better() {
     check(
         "pod/p cpu=1 memory=1Gi <- subject\nnode/a\nnode/b\npod/x node=a cpu=2 memory=4Gi",
@@ -336,6 +369,8 @@ fn the_best_of_alike_nodes_is_the_best_of_all() {
         "cpu=1 selects=disk:ssd".to_owned(),
         "app=web spread=topology.kubernetes.io/zone:1".to_owned(),
         "app=web spread=topology.kubernetes.io/zone:1:soft".to_owned(),
+        "app=web spread=kubernetes.io/hostname:1".to_owned(),
+        "app=web spread=kubernetes.io/hostname:1:soft".to_owned(),
         kin("podAntiAffinity", "kubernetes.io/hostname"),
         kin("podAffinity", "topology.kubernetes.io/zone"),
     ] {
@@ -368,9 +403,48 @@ fn alike_nodes_are_judged_once() {
 }
 
 #[test]
-fn where_names_decide_each_search_begins_where_the_last_one_ended() {
-    let world = fixture::parse(&many_nodes("app=web spread=kubernetes.io/hostname:1:soft", 300));
+fn the_one_liked_node_among_many_is_found_by_looking_at_a_hundred() {
+    const LIKES: &str = r#".spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution=[{"weight":9,"podAffinityTerm":{"topologyKey":"kubernetes.io/hostname","labelSelector":{"matchLabels":{"app":"cache"}}}}]"#;
+    let mut text = format!("pod/p {LIKES} <- subject\npod/c app=cache cpu=10m node=n777\n");
+    (0..1000).for_each(|n| text.push_str(&format!("node/n{n}\n")));
+    let world = fixture::parse(&text);
     let (mut nodes, profile) = (columns(&world), Profile::default_scheduler());
+    for seed in 0..5 {
+        let mut evaluations = Evaluations::default();
+        let choice = choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, seed);
+        let Choice::Node { node, .. } = choice else { panic!("{choice:?}") };
+        assert_eq!((&**nodes.name(node), evaluations.n_found), ("n777", 2 + 100));
+    }
+}
+
+#[test]
+fn hard_spreading_over_hosts_says_the_same_with_looks_as_by_counting_all() {
+    // With a host that has no kin, and without one.
+    for step in [2, 1] {
+        let mut text = String::from("pod/p app=web spread=kubernetes.io/hostname:1 <- subject\n");
+        (0..120).for_each(|n| text.push_str(&format!("node/n{n}\n")));
+        for n in (0..120).step_by(step).chain([0, 4]) {
+            text.push_str(&format!("pod/x{} app=web node=n{n}\n", text.len()));
+        }
+        let world = fixture::parse(&text);
+        let (mut nodes, profile, pod) =
+            (columns(&world), Profile::default_scheduler(), seeker(&world));
+        let verdicts = |nodes: &Columns| -> Vec<Verdict> {
+            nodes.nodes().map(|it| verdict_on(&profile, &pod, nodes, it)).collect()
+        };
+        let counted = verdicts(&nodes);
+        let n_fit = counted.iter().filter(|it| **it == Verdict::Fits).count();
+        assert_eq!(n_fit, if step == 2 { 60 } else { 118 });
+        nodes.look(pod.topology_labels());
+        assert_eq!(verdicts(&nodes), counted);
+    }
+}
+
+#[test]
+fn where_a_profile_says_how_many_nodes_each_search_begins_where_the_last_one_ended() {
+    let world = fixture::parse(&many_nodes("app=web spread=kubernetes.io/hostname:1:soft", 300));
+    let (mut nodes, mut profile) = (columns(&world), Profile::default_scheduler());
+    profile.nodes_percent = 48;
     let mut evaluations = Evaluations::default();
     for begin in [144, 288, 132] {
         choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, 1);

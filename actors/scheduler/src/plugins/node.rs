@@ -49,6 +49,36 @@ impl Filter for NodeUnschedulable {
     }
 }
 
+/// What a Pod needs of a node's agent and not every version has: while hosts are upgraded, it goes to those that are.
+pub struct NodeDeclaredFeatures;
+
+impl Plugin for NodeDeclaredFeatures {
+    fn name(&self) -> &'static str {
+        "NodeDeclaredFeatures"
+    }
+
+    fn filter(&self) -> Option<&dyn Filter> {
+        Some(self)
+    }
+}
+
+impl Filter for NodeDeclaredFeatures {
+    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+        if pod.spec.features.is_empty() {
+            return Prepared::Skip;
+        }
+        Prepared::Alike(Box::new(|node| {
+            let is_declared = |wanted: &&str| nodes.features[node].iter().any(|it| it == wanted);
+            let fits = pod.spec.features.iter().all(is_declared);
+            Verdict::fits_if(fits, "node(s) didn't match Pod's required features")
+        }))
+    }
+
+    fn hints(&self) -> &'static [Hint] {
+        &[Hint::NodeAdded, Hint::NodeChanged]
+    }
+}
+
 /// Taints: `NoSchedule` and `NoExecute` refuse, `PreferNoSchedule` counts against.
 pub struct TaintToleration;
 

@@ -149,10 +149,16 @@ struct Counted<'a> {
     constraint: &'a SpreadConstraint,
     /// Kin by the place's name; places without kin stand with 0.
     by_place: BTreeMap<&'a str, i64>,
+    /// In its place, where kin are not summed up because some place is known to have none.
+    herds: Vec<&'a Places>,
     counts_itself: bool,
 }
 
 impl Counted<'_> {
+    fn at(&self, place: &str) -> i64 {
+        self.by_place.get(place).copied().unwrap_or_else(|| kin_at(&self.herds, place))
+    }
+
     fn fewest(&self) -> i64 {
         let n_places = i64::try_from(self.by_place.len()).unwrap_or(i64::MAX);
         if n_places < self.constraint.min_domains {
@@ -187,8 +193,7 @@ impl Filter for PodTopologySpread {
                 let Some(place) = nodes.labels[node].get(&counted.constraint.topology_key) else {
                     return Verdict::refused(MISSING_LABEL);
                 };
-                let here = counted.by_place.get(place.as_str()).copied().unwrap_or(0);
-                let skew = here + i64::from(counted.counts_itself) - fewest;
+                let skew = counted.at(place) + i64::from(counted.counts_itself) - fewest;
                 if skew > counted.constraint.max_skew {
                     return Verdict::refused(MISMATCH);
                 }
@@ -212,9 +217,12 @@ fn count_hard<'a>(
 ) -> Counted<'a> {
     let counts_itself = constraint.selector.matches(&pod.labels);
     if let Some(by_place) = count_by_looks(pod, nodes, constraint, all) {
-        return Counted { constraint, by_place, counts_itself };
+        return Counted { constraint, by_place, herds: Vec::new(), counts_itself };
     }
     let mut by_place = BTreeMap::new();
+    if let Some(herds) = kin_beside_an_empty_host(pod, nodes, constraint, all) {
+        return Counted { constraint, by_place, herds, counts_itself };
+    }
     let kin = nodes.crowd(pod.key.namespace(), |it| constraint.selector.matches(it));
     for node in nodes.nodes() {
         let labels = &nodes.labels[node];
@@ -223,7 +231,32 @@ fn count_hard<'a>(
         let Some(place) = labels.get(&constraint.topology_key).filter(|_| is_in) else { continue };
         *by_place.entry(place.as_str()).or_insert(0) += kin.get(&node).copied().unwrap_or(0);
     }
-    Counted { constraint, by_place, counts_itself }
+    Counted { constraint, by_place, herds: Vec::new(), counts_itself }
+}
+
+fn kin_at(herds: &[&Places], place: &str) -> i64 {
+    herds.iter().filter_map(|it| it.get(place)).sum()
+}
+
+/// Kin by host, if a few nodes of each look show a host that counts and has none: then that is the fewest, whatever others have.
+fn kin_beside_an_empty_host<'a>(
+    pod: &'a Seeker,
+    nodes: &'a Columns,
+    constraint: &'a SpreadConstraint,
+    all: &[&SpreadConstraint],
+) -> Option<Vec<&'a Places>> {
+    const TRIES_PER_LOOK: usize = 8;
+    let looks = nodes.fresh_looks().filter(|_| constraint.topology_key == HOSTNAME)?;
+    let herds = nodes.herds.kin(pod.key.namespace(), |it| constraint.selector.matches(it));
+    let herds: Vec<&Places> = herds.map(|it| it.places(HOSTNAME)).collect::<Option<_>>()?;
+    let is_empty = |node: usize| {
+        let labels = &nodes.labels[node];
+        all.iter().all(|it| labels.contains_key(&it.topology_key))
+            && labels.get(HOSTNAME).is_some_and(|it| kin_at(&herds, it) == 0)
+            && includes(pod, nodes, constraint, node)
+    };
+    let mut tried = looks.crowds().flat_map(|it| it.circle(0).take(TRIES_PER_LOOK));
+    tried.any(|it| is_empty(it.1)).then_some(herds)
 }
 
 /// The same without a look at each node. `None` where names decide, and where a place has nodes that do not count.

@@ -25,6 +25,7 @@ const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity"
 const GONE: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 const WRONG_ZONE: &str = "node(s) had no available volume zone";
 const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+const NO_DISK: &str = "node(s) had no available disk";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
 fn claim_key(pod: &Seeker, claim: &PodClaim) -> Option<Key> {
@@ -40,7 +41,7 @@ fn claims_of<'a>(
     keys.filter_map(move |it| nodes.storage.claim(&it)).map(|it| &**it)
 }
 
-/// A claim with the access mode `ReadWriteOncePod` has one Pod in the whole cluster.
+/// A claim with the access mode `ReadWriteOncePod` has one Pod in the whole cluster, a disk that Pods name one writer on a node.
 pub struct VolumeRestrictions;
 
 impl Plugin for VolumeRestrictions {
@@ -60,22 +61,27 @@ impl Filter for VolumeRestrictions {
         };
         let alone: Vec<&str> =
             claims_of(pod, nodes).filter(is_alone).map(|it| it.meta.name()).collect();
-        if alone.is_empty() {
+        let is_taken = !alone.is_empty()
+            && nodes.nodes().flat_map(|it| nodes.pods[it].values()).any(|other| {
+                other.key != pod.key
+                    && other.key.namespace() == pod.key.namespace()
+                    && other.spec.claims.iter().any(|it| alone.contains(&it.name.as_str()))
+            });
+        if !is_taken && pod.spec.disks.is_empty() {
             return Prepared::Skip;
         }
-        let is_taken = nodes.nodes().flat_map(|it| nodes.pods[it].values()).any(|other| {
-            other.key != pod.key
-                && other.key.namespace() == pod.key.namespace()
-                && other.spec.claims.iter().any(|it| alone.contains(&it.name.as_str()))
-        });
-        if !is_taken {
-            return Prepared::Skip;
-        }
-        Prepared::Ask(Box::new(|_| Verdict::refused(TAKEN)))
+        Prepared::Ask(Box::new(move |node| {
+            let others = nodes.pods[node].values().filter(|it| it.key != pod.key);
+            let mut in_use = others.flat_map(|it| &it.spec.disks);
+            if in_use.any(|theirs| pod.spec.disks.iter().any(|it| it.excludes(theirs))) {
+                return Verdict::refused(NO_DISK);
+            }
+            Verdict::fits_if(!is_taken, TAKEN)
+        }))
     }
 
     fn hints(&self) -> &'static [Hint] {
-        &[Hint::PodLeft, Hint::StorageChanged]
+        &[Hint::NodeAdded, Hint::PodLeft, Hint::StorageChanged]
     }
 }
 
