@@ -4,14 +4,14 @@
 //! (pkg/proxy/healthcheck), which balancers outside of the cluster ask.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use crate::view::{ObjectName, View};
 
 /// The load balancers' addresses that the node answers for. Never another node's own: whoever may write a Service may name its
 /// announcer, and a load balancer without a pool has the nodes' addresses.
-pub fn announced(view: &View, node: &str) -> BTreeSet<Ipv4Addr> {
-    let own: BTreeSet<Ipv4Addr> =
+pub fn announced(view: &View, node: &str) -> BTreeSet<IpAddr> {
+    let own: BTreeSet<IpAddr> =
         view.node_networks().flat_map(|(_, it)| it.addresses.iter().copied()).collect();
     let by_us = view.balancers().filter_map(|(_, it)| it.announced.as_ref());
     by_us
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn one_node_announces_an_address() {
-        assert_eq!(announced(&view(), "n1"), BTreeSet::from([Ipv4Addr::new(192, 0, 2, 65)]));
+        assert_eq!(announced(&view(), "n1"), BTreeSet::from([IpAddr::from([192, 0, 2, 65])]));
         assert_eq!(announced(&view(), "n2"), BTreeSet::new());
     }
 

@@ -2,15 +2,16 @@
 //!
 //! Pure: `Ledger` decides, the shell writes `to_json` before an address is used, so that after a crash running
 //! pods keep theirs. Addresses are handed out in a circle, not lowest first: the address of a pod that has just
-//! gone is the last to be used again, when nobody's cache names it any more.
+//! gone is the last to be used again, when nobody's cache names it any more. A pod's IPv6 address has the place in
+//! its network that the one of IPv4 has, so it is not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_plugins::versioned;
 use serde::{Deserialize, Serialize};
 
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, ipv4};
 
 /// Shorter prefixes hold more addresses than a node may have pods by orders of magnitude.
 const PREFIX_LEN_MIN: u8 = 16;
@@ -25,6 +26,10 @@ pub enum IpamError {
         "the pod network {cidr} must have a prefix of {PREFIX_LEN_MIN} to {PREFIX_LEN_MAX} bits"
     )]
     Size { cidr: Cidr },
+    #[error(
+        "the pod network {cidr6} has fewer addresses than {cidr}, and each pod needs one of both"
+    )]
+    Smaller { cidr6: Cidr, cidr: Cidr },
     #[error(
         "all {pods} addresses of the pod network {cidr} are in use: delete pods, or give the node a larger pod CIDR"
     )]
@@ -111,6 +116,7 @@ pub struct Lease {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ledger {
     cidr: Cidr,
+    cidr6: Option<Cidr>,
     next: u32,
     leases: BTreeMap<String, Lease>,
 }
@@ -124,10 +130,21 @@ struct Stored {
 
 impl Ledger {
     pub fn new(cidr: Cidr) -> Result<Self, IpamError> {
+        assert_eq!(cidr.family(), Family::V4, "a node's first network");
         if !(PREFIX_LEN_MIN..=PREFIX_LEN_MAX).contains(&cidr.prefix_len()) {
             return Err(IpamError::Size { cidr });
         }
-        Ok(Self { cidr, next: FIRST_POD_INDEX, leases: BTreeMap::new() })
+        Ok(Self { cidr, cidr6: None, next: FIRST_POD_INDEX, leases: BTreeMap::new() })
+    }
+
+    /// The same where pods have this network of IPv6 as well, if any.
+    pub fn with_ipv6(self, cidr6: Option<Cidr>) -> Result<Self, IpamError> {
+        match cidr6 {
+            Some(cidr6) if cidr6.len() < self.cidr.len() => {
+                Err(IpamError::Smaller { cidr6, cidr: self.cidr })
+            }
+            _ => Ok(Self { cidr6, ..self }),
+        }
     }
 
     /// What `to_json` wrote, for a node whose pod CIDR is `cidr`.
@@ -143,7 +160,7 @@ impl Ledger {
             return Err(IpamError::Damaged { why: "two pods have one address".to_owned() });
         }
         out.leases = stored.leases;
-        if cidr.nth(stored.next).is_some_and(|it| out.index(it).is_some()) {
+        if cidr.nth(stored.next).and_then(ipv4).is_some_and(|it| out.index(it).is_some()) {
             out.next = stored.next;
         }
         Ok(out)
@@ -162,9 +179,19 @@ impl Ledger {
         self.cidr
     }
 
+    /// The pods' network of IPv6, in a dual-stack cluster.
+    pub fn cidr6(&self) -> Option<Cidr> {
+        self.cidr6
+    }
+
+    /// As `gateway`, in `cidr6`.
+    pub fn gateway6(&self) -> Option<IpAddr> {
+        self.cidr6?.nth(1)
+    }
+
     /// The first address: the bridge's, and the pods' way out.
     pub fn gateway(&self) -> Ipv4Addr {
-        self.cidr.nth(1).expect("`new` refuses networks without room for a gateway")
+        self.cidr.nth(1).and_then(ipv4).expect("`new` refuses networks without room for a gateway")
     }
 
     pub fn leases(&self) -> impl Iterator<Item = (&str, &Lease)> {
@@ -217,7 +244,11 @@ impl Ledger {
         let n_pods = last - FIRST_POD_INDEX + 1;
         for step in 0..n_pods {
             let index = FIRST_POD_INDEX + (self.next - FIRST_POD_INDEX + step) % n_pods;
-            let address = self.cidr.nth(index).expect("indexes up to `last` are in the network");
+            let address = self
+                .cidr
+                .nth(index)
+                .and_then(ipv4)
+                .expect("indexes up to `last` are in the network");
             if !used.contains(&address) {
                 self.next = if index == last { FIRST_POD_INDEX } else { index + 1 };
                 return Ok(address);

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
@@ -43,7 +43,7 @@ pub enum LinkError {
     #[error(
         "the network {wanted} overlaps {address}/{prefix_len}, which link {link} of this host has: choose another with --pod-cidr or --service-cidr"
     )]
-    Overlap { wanted: Cidr, address: Ipv4Addr, prefix_len: u8, link: String },
+    Overlap { wanted: Cidr, address: IpAddr, prefix_len: u8, link: String },
     #[error("there is no link {name}")]
     NoLink { name: String },
     #[error(transparent)]
@@ -108,7 +108,7 @@ fn lead_services(
 ) -> Result<(), LinkError> {
     route.add_address(index, bridge.dns_address, 32)?;
     // Without it a host that has no default route could not even address a service.
-    let to_services = Way::new(bridge.service_cidr, None, Some(source));
+    let to_services = Way::new(bridge.service_cidr, None, Some(source.into()));
     route.add_route(index, &to_services)?;
     set("/proc/sys/net/ipv4/ip_forward", "1")
 }
@@ -195,7 +195,7 @@ fn set_up_pod(address: Ipv4Addr, gateway: Ipv4Addr) -> Result<(), LinkError> {
     let host = |it: Ipv4Addr| format!("{it}/32").parse().expect("an address is a network of one");
     route.add_route(index, &Way::new(host(gateway), None, None))?;
     let all = "0.0.0.0/0".parse().expect("a literal network");
-    route.add_route(index, &Way::new(all, Some(gateway), None))?;
+    route.add_route(index, &Way::new(all, Some(gateway.into()), None))?;
     // Last: a pod that has its address has everything, so a crash in between is seen.
     route.add_address(index, address, 32)
 }

@@ -29,7 +29,7 @@ use serde_json::Value;
 use tokio::net::TcpSocket;
 use tokio::sync::Notify;
 
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::cni::{self, Plugins};
 use crate::dns::zone::{DNS_INDEX, Zone};
 use crate::dns::{self, Nameserver};
@@ -64,6 +64,8 @@ pub struct NetworkConfig {
     pub node_name: String,
     /// `10.96.0.0/16`: services' addresses; its tenth is the nameserver's.
     pub service_cidr: String,
+    /// `fd00:10:96::/112`: their IPv6 addresses. With it the node is dual-stack; without, nothing of IPv6 is touched.
+    pub service_cidr6: Option<String>,
     /// `cluster.local`.
     pub domain: String,
     /// The folder for the addresses of this node's pods; made if it is not there.
@@ -107,6 +109,8 @@ pub struct Network {
     config: NetworkConfig,
     names: Names,
     service_cidr: Cidr,
+    /// In a dual-stack cluster.
+    service_cidr6: Option<Cidr>,
     dns_address: Ipv4Addr,
     view: Arc<Mutex<View>>,
     /// Known once the node has a pod CIDR.
@@ -136,9 +140,12 @@ pub struct Network {
 impl Network {
     pub fn new(env: Env, config: NetworkConfig) -> Result<Arc<Self>, NetworkError> {
         let wrong = |why: String| NetworkError::ServiceCidr { why };
-        let service_cidr: Cidr =
-            config.service_cidr.parse().map_err(|it| wrong(format!("{it}")))?;
-        let dns_address = service_cidr.nth(DNS_INDEX).ok_or_else(|| {
+        let read =
+            |family, text: &str| Cidr::parse_of(family, text).map_err(|it| wrong(it.to_string()));
+        let service_cidr = read(Family::V4, &config.service_cidr)?;
+        let service_cidr6 =
+            config.service_cidr6.as_deref().map(|it| read(Family::V6, it)).transpose()?;
+        let dns_address = service_cidr.nth(DNS_INDEX).and_then(ipv4).ok_or_else(|| {
             wrong(format!("{service_cidr} is too small, at least a prefix of 28 bits is needed"))
         })?;
         let zone = Zone::new(&config.domain, service_cidr)
@@ -159,6 +166,7 @@ impl Network {
             env,
             config,
             service_cidr,
+            service_cidr6,
             dns_address,
             view,
             ledger: Mutex::new(None),
@@ -260,6 +268,21 @@ impl Network {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, String> {
         self.env.blocking(work).await.ok_or_else(|| "kactor is stopping".to_owned())
+    }
+
+    /// The node's networks of pods out of `V4` or `V4,V6`; that of IPv6 counts in a dual-stack cluster alone.
+    fn pod_cidrs(&self, text: &str) -> Result<(Cidr, Option<Cidr>), String> {
+        let read = |family, text, services: Cidr| {
+            let cidr = Cidr::parse_of(family, text).map_err(|it| format!("the pod CIDR: {it}"))?;
+            if cidr.overlaps(services) {
+                return Err(format!("pods ({cidr}) and services ({services}) overlap"));
+            }
+            Ok(cidr)
+        };
+        let (first, second) = text.split_once(',').map_or((text, None), |it| (it.0, Some(it.1)));
+        let second =
+            second.zip(self.service_cidr6).map(|(it, services)| read(Family::V6, it, services));
+        Ok((read(Family::V4, first, self.service_cidr)?, second.transpose()?))
     }
 
     /// Starts the tasks that live as long as the node's network.
@@ -412,10 +435,7 @@ impl Plumbing for Network {
 
 impl NetworkFeed for Network {
     fn configure(&self, pod_cidr: &str) -> Result<(), String> {
-        let cidr: Cidr = pod_cidr.parse().map_err(|it| format!("the pod CIDR: {it}"))?;
-        if cidr.overlaps(self.service_cidr) {
-            return Err(format!("pods ({cidr}) and services ({}) overlap", self.service_cidr));
-        }
+        let (cidr, cidr6) = self.pod_cidrs(pod_cidr)?;
         if let Some(plugins) = &self.plugins {
             return self.stand_beside(plugins, cidr);
         }
@@ -428,7 +448,7 @@ impl NetworkFeed for Network {
                 ));
             }
             Some(known) => known.clone(),
-            None => self.read_ledger(cidr)?,
+            None => self.read_ledger(cidr)?.with_ipv6(cidr6).map_err(|it| it.to_string())?,
         };
         let bridge = Bridge {
             gateway: ledger.gateway(),

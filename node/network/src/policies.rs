@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use kactor_protocol::policies::{self as told, Sheet, Subject};
 use serde_json::Value;
 
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
 use crate::ipam::Protocol;
 
 /// What the node was told, by the sheets' names.
@@ -186,8 +186,11 @@ impl Policies {
                 Some(Peer::Pods(group.clone()))
             }
             told::Peer::Block { cidr, except } => {
-                let except = except.iter().filter_map(|it| it.parse().ok()).collect();
-                Some(Peer::Block { cidr: cidr.parse().ok()?, except })
+                let read = |it: &String| Cidr::parse_of(Family::V4, it).ok();
+                Some(Peer::Block {
+                    cidr: read(cidr)?,
+                    except: except.iter().filter_map(read).collect(),
+                })
             }
         }
     }

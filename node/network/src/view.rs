@@ -6,7 +6,7 @@
 //! Reference: kubernetes pkg/proxy/endpointslicecache.go and topology.go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, Feed};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use self::index::Index;
 pub use self::index::Touched;
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
 use crate::dns::forwarders::{self, Forwarders};
 use crate::ipam::Protocol;
 
@@ -52,7 +52,7 @@ pub struct Service {
     /// (`loadBalancerSourceRanges`).
     pub guarded: Option<(BTreeSet<Ipv4Addr>, Vec<Cidr>)>,
     /// The node that answers for the load balancer's addresses, and these.
-    pub announced: Option<(String, BTreeSet<Ipv4Addr>)>,
+    pub announced: Option<(String, BTreeSet<IpAddr>)>,
     /// Where every node says how many ready endpoints it has.
     pub health_port: Option<u16>,
     pub affinity: Affinity,
@@ -127,9 +127,10 @@ pub struct Endpoint {
 /// Where another node's pods are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeNetwork {
+    /// That of IPv4, then in a dual-stack cluster that of IPv6.
     pub pod_cidrs: Vec<Cidr>,
-    /// What other nodes reach the host by, in the node's own order.
-    pub addresses: Vec<Ipv4Addr>,
+    /// What other nodes reach the host by, of both families, in the node's own order.
+    pub addresses: Vec<IpAddr>,
     /// Empty if it is in none.
     pub zone: String,
 }
@@ -298,9 +299,10 @@ impl View {
         self.index.slices.get(service).into_iter().flatten().map(|it| &self.slices[it])
     }
 
-    /// The pod networks of all nodes, without doubles.
-    pub fn pod_cidrs(&self) -> BTreeSet<Cidr> {
-        self.nodes.values().flat_map(|it| it.pod_cidrs.iter().copied()).collect()
+    /// The pod networks of all nodes in one family, without doubles.
+    pub fn pod_cidrs(&self, family: Family) -> BTreeSet<Cidr> {
+        let all = self.nodes.values().flat_map(|it| it.pod_cidrs.iter().copied());
+        all.filter(|it| it.family() == family).collect()
     }
 }
 
@@ -407,15 +409,17 @@ fn service(object: &Value) -> Result<Option<Service>, String> {
     }
     // `Proxy`: the load balancer wants to see this traffic too, so nodes leave the address alone.
     let ingress = status.load_balancer.ingress.iter().filter(|it| it.ip_mode != "Proxy");
-    let balanced: BTreeSet<Ipv4Addr> = ingress.filter_map(|it| it.ip.parse().ok()).collect();
+    let balanced: BTreeSet<Ipv4Addr> =
+        ingress.clone().filter_map(|it| it.ip.parse().ok()).collect();
     let externals = spec.external_ips.iter().filter_map(|it| it.parse().ok());
     out.external_addresses = externals.chain(balanced.iter().copied()).collect();
     let announcer = metadata.annotations.remove(ANNOUNCED_BY_ANNOTATION);
-    out.announced = announcer.map(|it| (it, balanced.clone()));
+    out.announced = announcer.map(|it| (it, ingress.filter_map(|it| it.ip.parse().ok()).collect()));
     let ranges = spec.load_balancer_source_ranges;
     if !ranges.is_empty() && !balanced.is_empty() {
         // Those of IPv6 let nobody in here.
-        let ranges = ranges.iter().filter_map(|it| it.trim().parse().ok()).collect();
+        let ranges =
+            ranges.iter().filter_map(|it| Cidr::parse_of(Family::V4, it.trim()).ok()).collect();
         out.guarded = Some((balanced, ranges));
     }
     for port in spec.ports {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::view::View;
 
 /// The outer headers: Ethernet, IPv4, UDP, VXLAN.
@@ -80,20 +80,22 @@ pub fn plan(place: &Place<'_>, view: &View) -> Ways {
     let mut out = Ways { tunnel_mtu: tunnel_mtu(place, view), ..Ways::default() };
     let mut taken: BTreeSet<Cidr> = [place.pod_cidr, place.service_cidr].into();
     for (name, node) in view.node_networks() {
-        let Some(first) = node.pod_cidrs.first().filter(|_| name != place.node_name) else {
+        let first = node.pod_cidrs.first().and_then(|it| ipv4(it.network()));
+        let Some(first) = first.filter(|_| name != place.node_name) else {
             continue;
         };
-        let usable = node.addresses.iter().copied().filter(|it| is_usable(*it, place));
+        let usable =
+            node.addresses.iter().copied().filter_map(ipv4).filter(|it| is_usable(*it, place));
         let usable: Vec<Ipv4Addr> = usable.collect();
         // Several nodes of one machine: their bridges stand on this host, and the kernel knows the way.
         if usable.iter().any(|it| place.host.iter().any(|own| own.address == *it)) {
             continue;
         }
-        let Some(way) = way_to(place, &usable, first.network()) else {
+        let Some(way) = way_to(place, &usable, first) else {
             out.leave_out(format!("node {name} has no address that could be used"));
             continue;
         };
-        for cidr in &node.pod_cidrs {
+        for cidr in node.pod_cidrs.iter().filter(|it| it.family() == Family::V4) {
             if let Some(other) = taken.iter().find(|it| it.overlaps(*cidr)) {
                 out.leave_out(format!("pods {cidr} of node {name} overlap {other}"));
                 continue;
@@ -163,7 +165,8 @@ fn is_usable(address: Ipv4Addr, place: &Place<'_>) -> bool {
 fn tunnel_mtu(place: &Place<'_>, view: &View) -> u32 {
     let known = view.node_networks().find(|it| it.0 == place.node_name);
     let known = known.map(|it| it.1.addresses.as_slice()).unwrap_or_default();
-    let named = place.host.iter().filter(|it| known.contains(&it.address)).map(|it| it.mtu).min();
+    let named =
+        place.host.iter().filter(|it| known.contains(&it.address.into())).map(|it| it.mtu).min();
     let mtu = named.or_else(|| place.host.iter().map(|it| it.mtu).min()).unwrap_or(MTU_DEFAULT);
     mtu.saturating_sub(TUNNEL_OVERHEAD_BYTES).max(MTU_MIN)
 }

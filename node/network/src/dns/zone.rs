@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, ipv4};
 use crate::ipam::Protocol;
 use crate::view::{Endpoint, ObjectName, Service, View};
 
@@ -117,7 +117,7 @@ impl Zone {
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, server)])
             }
             [] | ["svc"] | ["pod"] | ["dns"] => Answer::NoData,
-            ["ns", "dns"] => addresses(name, kind, self.service_cidr.nth(DNS_INDEX)),
+            ["ns", "dns"] => addresses(name, kind, self.service_cidr.nth(DNS_INDEX).and_then(ipv4)),
             ["dns-version"] if kind == RecordType::TXT => {
                 let text = TXT::new(vec!["1.1.0".to_owned()]);
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(text))])

@@ -13,7 +13,7 @@ use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, L
 use super::LinkError;
 use super::far_end::FarEnd;
 use super::route::{Link, Mark, Route, Way, link};
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, ipv4};
 use crate::names::Names;
 use crate::ways::{HostAddress, Ways, tunnel_hardware};
 
@@ -56,14 +56,16 @@ pub fn hold(names: &Names, end: &TunnelEnd, ways: &Ways, is_whole: bool) -> Resu
         let device = set_up_tunnel(&mut route, names, end, ways.tunnel_mtu)?;
         refused.extend(hold_far_ends(&mut route, device, ways, is_whole)?);
         let through = ways.tunnelled.iter().map(|(to, peer)| {
-            let source = Some(end.gateway);
-            (device, Way { on_link: true, ..Way::new(*to, Some(peer.hop), source) })
+            let source = Some(end.gateway.into());
+            (device, Way { on_link: true, ..Way::new(*to, Some(peer.hop.into()), source) })
         });
         wanted.extend(through);
     } else if is_whole {
         route.remove(&names.tunnel)?;
     }
-    wanted.extend(ways.direct.iter().map(|(to, it)| (it.link, Way::new(*to, Some(it.via), None))));
+    wanted.extend(
+        ways.direct.iter().map(|(to, it)| (it.link, Way::new(*to, Some(it.via.into()), None))),
+    );
     let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
     refused.extend(hold_routes(&mut route, mark, wanted, is_whole)?);
     refused.into_iter().next().map_or(Ok(()), Err)
@@ -107,7 +109,8 @@ fn set_up_tunnel(
     end: &TunnelEnd,
     mtu: u32,
 ) -> Result<u32, LinkError> {
-    let hardware = tunnel_hardware(end.pod_cidr.network()).to_vec();
+    let hop = ipv4(end.pod_cidr.network()).expect("a node's first network is of IPv4");
+    let hardware = tunnel_hardware(hop).to_vec();
     let mut found = route.link(&names.tunnel)?;
     if found.as_ref().is_some_and(|it| it.hardware != hardware) {
         route.remove(&names.tunnel)?;

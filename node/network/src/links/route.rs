@@ -6,7 +6,7 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
     NetlinkMessage, NetlinkPayload,
 };
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
     InfoBridgePort, InfoPortData, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
@@ -18,7 +18,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
 use super::LinkError;
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::names::Names;
 
 pub(super) fn link(attributes: Vec<LinkAttribute>) -> LinkMessage {
@@ -27,12 +27,20 @@ pub(super) fn link(attributes: Vec<LinkAttribute>) -> LinkMessage {
     out
 }
 
-/// A route: where to, and how.
+/// The family as netlink names it.
+pub(super) fn address_family(family: Family) -> AddressFamily {
+    match family {
+        Family::V4 => AddressFamily::Inet,
+        Family::V6 => AddressFamily::Inet6,
+    }
+}
+
+/// A route: where to, and how; all of one family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Way {
     pub to: Cidr,
-    pub via: Option<Ipv4Addr>,
-    pub source: Option<Ipv4Addr>,
+    pub via: Option<IpAddr>,
+    pub source: Option<IpAddr>,
     /// The next hop need not be in a network of the link.
     pub on_link: bool,
     /// By what it is found again; routes that leave with their link need nothing.
@@ -40,7 +48,7 @@ pub(super) struct Way {
 }
 
 impl Way {
-    pub(super) fn new(to: Cidr, via: Option<Ipv4Addr>, source: Option<Ipv4Addr>) -> Self {
+    pub(super) fn new(to: Cidr, via: Option<IpAddr>, source: Option<IpAddr>) -> Self {
         Self { to, via, source, on_link: false, mark: None }
     }
 }
@@ -86,20 +94,35 @@ impl Route {
         Ok(found.collect())
     }
 
+    /// Those of IPv4.
     pub(super) fn addresses(&mut self) -> Result<Vec<(u32, Ipv4Addr, u8)>, LinkError> {
+        let all = self.addresses_of(Family::V4)?.into_iter();
+        Ok(all.filter_map(|(link, address, len)| Some((link, ipv4(address)?, len))).collect())
+    }
+
+    /// Each with its link and the length of its prefix. None where the kernel has not the family.
+    pub(super) fn addresses_of(
+        &mut self,
+        family: Family,
+    ) -> Result<Vec<(u32, IpAddr, u8)>, LinkError> {
         let mut request = AddressMessage::default();
-        request.header.family = AddressFamily::Inet;
+        request.header.family = address_family(family);
         let request = RouteNetlinkMessage::GetAddress(request);
         let answers = self.ask(request, NLM_F_DUMP, "listing addresses".to_owned())?;
-        let found = answers.into_iter().filter_map(|it| match it {
-            RouteNetlinkMessage::NewAddress(found) => {
-                let address = found.attributes.iter().find_map(|it| match it {
-                    AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
-                    _ => None,
-                })?;
-                Some((found.header.index, address, found.header.prefix_len))
+        let found = answers.into_iter().filter_map(|it| {
+            let RouteNetlinkMessage::NewAddress(found) = it else { return None };
+            // `Address` is the peer's where there is one; IPv6 says `Local` only then.
+            let (mut local, mut address) = (None, None);
+            for attribute in &found.attributes {
+                match attribute {
+                    AddressAttribute::Local(it) => local = Some(*it),
+                    AddressAttribute::Address(it) => address = Some(*it),
+                    _ => {}
+                }
             }
-            _ => None,
+            // A kernel without the family answers with all that it has.
+            let address = local.or(address).filter(|it| family.has(*it))?;
+            Some((found.header.index, address, found.header.prefix_len))
         });
         Ok(found.collect())
     }
@@ -117,13 +140,16 @@ impl Route {
             let found = links.iter().find(|it| it.index == index);
             found.map(|it| it.name.clone()).unwrap_or_default()
         };
-        for (index, address, prefix_len) in self.addresses()? {
+        let families = Family::BOTH.into_iter();
+        let families = families.filter(|it| networks.iter().any(|ours| ours.family() == *it));
+        let all: Result<Vec<_>, _> = families.map(|it| self.addresses_of(it)).collect();
+        for (index, address, prefix_len) in all?.concat() {
             let link = name_of(index);
             if link == names.bridge || link == names.tunnel || link == "lo" {
                 continue;
             }
-            let taken = format!("{address}/{prefix_len}").parse::<Cidr>();
-            let taken = taken.expect("the kernel's prefixes have at most 32 bits");
+            let taken = Cidr::new(address, prefix_len);
+            let taken = taken.expect("the kernel's prefixes are no longer than their addresses");
             for &wanted in networks {
                 if wanted.overlaps(taken) && taken.prefix_len() > 0 {
                     return Err(LinkError::Overlap { wanted, address, prefix_len, link });
@@ -145,9 +171,17 @@ impl Route {
         self.index(name)?.ok_or_else(|| LinkError::NoLink { name: name.to_owned() })
     }
 
-    pub(super) fn has_address(&mut self, name: &str, address: Ipv4Addr) -> Result<bool, LinkError> {
+    pub(super) fn has_address(
+        &mut self,
+        name: &str,
+        address: impl Into<IpAddr>,
+    ) -> Result<bool, LinkError> {
+        let address = address.into();
         let Some(index) = self.index(name)? else { return Ok(false) };
-        Ok(self.addresses()?.iter().any(|it| it.0 == index && it.1 == address))
+        Ok(self
+            .addresses_of(Family::of(address))?
+            .iter()
+            .any(|it| it.0 == index && it.1 == address))
     }
 
     pub(super) fn make_link(&mut self, link: LinkMessage, what: String) -> Result<(), LinkError> {
@@ -194,18 +228,23 @@ impl Route {
         }
     }
 
+    /// One of IPv6 serves at once: nobody else can have it, so the link is not asked.
     pub(super) fn add_address(
         &mut self,
         index: u32,
-        address: Ipv4Addr,
+        address: impl Into<IpAddr>,
         len: u8,
     ) -> Result<(), LinkError> {
+        let address = address.into();
         let mut message = AddressMessage::default();
-        message.header.family = AddressFamily::Inet;
+        message.header.family = address_family(Family::of(address));
+        if address.is_ipv6() {
+            message.header.flags = AddressHeaderFlags::Nodad;
+        }
         message.header.index = index;
         message.header.prefix_len = len;
-        let ip = IpAddr::V4(address);
-        message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
+        message.attributes =
+            vec![AddressAttribute::Local(address), AddressAttribute::Address(address)];
         let what = format!("adding address {address}/{len}");
         let message = RouteNetlinkMessage::NewAddress(message);
         self.ask(message, NLM_F_CREATE | NLM_F_REPLACE, what).map(drop)
@@ -225,17 +264,22 @@ impl Route {
         self.ask(RouteNetlinkMessage::NewLink(message), 0, what).map(drop)
     }
 
-    /// The routes of the main table that carry the mark, with their links.
+    /// The routes of the main table that carry the mark, of both families, with their links.
     pub(super) fn routes(&mut self, mark: Mark) -> Result<Vec<(u32, Way)>, LinkError> {
-        let mut request = RouteMessage::default();
-        request.header.address_family = AddressFamily::Inet;
-        let request = RouteNetlinkMessage::GetRoute(request);
-        let answers = self.ask(request, NLM_F_DUMP, "listing routes".to_owned())?;
-        let found = answers.into_iter().filter_map(|it| match it {
-            RouteNetlinkMessage::NewRoute(message) => read_route(&message, mark),
-            _ => None,
-        });
-        Ok(found.collect())
+        let mut out = Vec::new();
+        for family in Family::BOTH {
+            let mut request = RouteMessage::default();
+            request.header.address_family = address_family(family);
+            let request = RouteNetlinkMessage::GetRoute(request);
+            let answers = self.ask(request, NLM_F_DUMP, "listing routes".to_owned())?;
+            let found = answers.into_iter().filter_map(|it| match it {
+                RouteNetlinkMessage::NewRoute(message) => read_route(&message, mark),
+                _ => None,
+            });
+            // A kernel without the family answers with all that it has.
+            out.extend(found.filter(|it| it.1.to.family() == family));
+        }
+        Ok(out)
     }
 
     pub(super) fn remove_route(&mut self, index: u32, way: &Way) -> Result<(), LinkError> {
@@ -310,7 +354,7 @@ fn read_link(message: LinkMessage) -> Link {
 
 fn route_message(index: u32, way: &Way) -> RouteMessage {
     let mut message = RouteMessage::default();
-    message.header.address_family = AddressFamily::Inet;
+    message.header.address_family = address_family(way.to.family());
     message.header.table = RouteHeader::RT_TABLE_MAIN;
     message.header.protocol = match way.mark {
         Some(mark) => RouteProtocol::Other(mark.protocol),
@@ -319,7 +363,7 @@ fn route_message(index: u32, way: &Way) -> RouteMessage {
     message.header.kind = RouteType::Unicast;
     message.header.destination_prefix_length = way.to.prefix_len();
     message.header.scope = if way.via.is_some() { RouteScope::Universe } else { RouteScope::Link };
-    let inet = RouteAddress::Inet;
+    let inet = |it: IpAddr| RouteAddress::from(it);
     message.attributes = vec![RouteAttribute::Oif(index)];
     message.attributes.extend(way.mark.map(|it| RouteAttribute::Priority(it.metric)));
     if way.on_link {
@@ -339,17 +383,24 @@ fn read_route(message: &RouteMessage, mark: Mark) -> Option<(u32, Way)> {
     if header.table != RouteHeader::RT_TABLE_MAIN || u8::from(header.protocol) != mark.protocol {
         return None;
     }
-    let mut way = Way::new(Cidr::new(Ipv4Addr::UNSPECIFIED, 0)?, None, None);
+    let family =
+        Family::BOTH.into_iter().find(|it| address_family(*it) == header.address_family)?;
+    let ip = |it: &RouteAddress| match it {
+        RouteAddress::Inet(it) => Some(IpAddr::V4(*it)),
+        RouteAddress::Inet6(it) => Some(IpAddr::V6(*it)),
+        _ => None,
+    };
+    let mut way = Way::new(family.everything(), None, None);
     way.on_link = header.flags.contains(RouteFlags::Onlink);
     let mut index = None;
     let mut metric = 0;
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Destination(RouteAddress::Inet(it)) => {
-                way.to = Cidr::new(*it, header.destination_prefix_length)?;
+            RouteAttribute::Destination(it) => {
+                way.to = Cidr::new(ip(it)?, header.destination_prefix_length)?;
             }
-            RouteAttribute::Gateway(RouteAddress::Inet(it)) => way.via = Some(*it),
-            RouteAttribute::PrefSource(RouteAddress::Inet(it)) => way.source = Some(*it),
+            RouteAttribute::Gateway(it) => way.via = ip(it),
+            RouteAttribute::PrefSource(it) => way.source = ip(it),
             RouteAttribute::Oif(it) => index = Some(*it),
             RouteAttribute::Priority(it) => metric = *it,
             _ => {}

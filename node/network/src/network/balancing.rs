@@ -59,7 +59,8 @@ impl Network {
                 if !view.is_complete() || !view.has_all_nodes() {
                     continue; // What an earlier run announced may still be wanted.
                 }
-                balancers::announced(&view, &self.config.node_name)
+                let all = balancers::announced(&view, &self.config.node_name);
+                all.into_iter().filter_map(crate::cidr::ipv4).collect::<BTreeSet<_>>()
             };
             if !is_due && held.as_ref() == Some(&wanted) {
                 continue;

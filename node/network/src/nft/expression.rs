@@ -4,6 +4,7 @@
 //! and addresses with ports are put together in. Numbers are those of linux/netfilter/nf_tables.h.
 
 use super::message::{Attributes, FAMILY_IPV4};
+use crate::cidr::{Cidr, octets};
 
 /// NFT_REG_1.
 pub const FIRST: u32 = 1;
@@ -159,14 +160,26 @@ impl Rule<'_, '_> {
     }
 
     /// `register = register & mask ^ xor`.
-    pub fn bits(&mut self, register: u32, mask: [u8; 4], xor: [u8; 4]) -> &mut Self {
+    pub fn bits(
+        &mut self,
+        register: u32,
+        mask: impl AsRef<[u8]>,
+        xor: impl AsRef<[u8]>,
+    ) -> &mut Self {
+        let (mask, xor) = (mask.as_ref(), xor.as_ref());
         self.add("bitwise", |it| {
             it.number(1, register);
             it.number(2, register);
-            it.number(3, 4);
-            data(it, 4, &mask);
-            data(it, 5, &xor);
+            it.number(3, u32::try_from(mask.len()).expect("a register has 16 bytes"));
+            data(it, 4, mask);
+            data(it, 5, xor);
         })
+    }
+
+    /// Compares the network of the address in `register`.
+    pub fn in_network(&mut self, register: u32, how: Compare, cidr: Cidr) -> &mut Self {
+        self.bits(register, octets(cidr.mask()), octets(cidr.family().everything().network()));
+        self.compare(register, how, &octets(cidr.network()))
     }
 
     /// The rule ends here unless the key at `register` is in the set.

@@ -344,8 +344,7 @@ fn mark<'a, 'b, 'c>(rule: &'a mut Rule<'b, 'c>) -> &'a mut Rule<'b, 'c> {
 }
 
 fn address_in(rule: &mut Rule<'_, '_>, field: Field, cidr: Cidr, how: Compare) {
-    rule.payload(field, FIRST).bits(FIRST, cidr.mask().octets(), Ipv4Addr::UNSPECIFIED.octets());
-    rule.compare(FIRST, how, &cidr.network().octets());
+    rule.payload(field, FIRST).in_network(FIRST, how, cidr);
 }
 
 fn loopback() -> Cidr {

@@ -42,7 +42,7 @@ fn scene() -> Scene {
     let link = |instance: &str, gateway: Ipv4Addr, services: &str| {
         let names = Names::of(instance);
         let service_cidr: Cidr = services.parse().unwrap();
-        let dns_address = service_cidr.nth(10).unwrap();
+        let dns_address = service_cidr.nth(10).and_then(crate::cidr::ipv4).unwrap();
         let pod_cidr = Cidr::new(gateway, 24).unwrap();
         let bridge = Bridge { gateway, pod_cidr, service_cidr, dns_address };
         links::set_up_bridge(&names, &bridge).unwrap();

@@ -134,6 +134,7 @@ fn config(data_dir: &Path) -> NetworkConfig {
         instance: INSTANCE.to_owned(),
         node_name: "n1".to_owned(),
         service_cidr: "10.96.0.0/16".to_owned(),
+        service_cidr6: None,
         domain: "cluster.local".to_owned(),
         data_dir: data_dir.to_owned(),
         resolvers: vec![],

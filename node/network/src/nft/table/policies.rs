@@ -186,8 +186,7 @@ impl Side<'_> {
     }
 
     fn within<'a, 'b, 'c>(&self, rule: &'a mut Rule<'b, 'c>, cidr: Cidr) -> &'a mut Rule<'b, 'c> {
-        rule.connection(self.other, FIRST).bits(FIRST, cidr.mask().octets(), [0; 4]);
-        rule.compare(FIRST, Compare::Equal, &cidr.network().octets())
+        rule.connection(self.other, FIRST).in_network(FIRST, Compare::Equal, cidr)
     }
 }
 
