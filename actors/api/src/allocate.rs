@@ -6,11 +6,9 @@
 //! `/kactor.internal/nodeports//30080` hold `{"service":"namespace/name"}` under the Service's uid.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use kactor_objects::kinds::service::{
-    default_ip_families, is_checked, wants_cluster_ip, wants_node_ports,
-};
+use kactor_objects::kinds::service::{is_checked, wants_cluster_ip, wants_node_ports};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_objects::{FieldError, Path, meta, tree};
@@ -18,8 +16,10 @@ use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
 use serde_json::{Value, json};
 
+use self::families::{ADDRESSES, FAMILIES};
 use crate::api::Api;
 use crate::delete::remove_owned;
+use crate::service_range::{FamilyRange, family_of};
 
 mod families;
 pub(crate) mod ip_address;
@@ -41,13 +41,13 @@ pub(crate) fn service(
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<Vec<Write>, Status> {
-    let mut errors = families::unmet(old, new);
+    let mut errors = families::settle(api.config().service_range, old, new);
     let held = old.map(|it| held_before(api, it)).unwrap_or_default();
     let named = tree::list(new, "spec.ports").iter();
     let mut taken: BTreeSet<Key> =
         named.filter_map(|it| port_key(tree::integer(it, "nodePort")?)).collect();
-    if wants_cluster_ip(new) {
-        assign_address(api, kind, new, &held, &mut errors)?;
+    if wants_cluster_ip(new) && errors.is_empty() {
+        assign_addresses(api, kind, new, &held, &mut errors)?;
     }
     // A port that is asked for by number is not given to a field that takes any.
     let asks_for_health_port = is_checked(new) && health_key(new).is_some();
@@ -115,7 +115,7 @@ fn held_by(service: &Value) -> BTreeSet<Key> {
 }
 
 /// The cluster's addresses that the Service has.
-pub(crate) fn addresses(service: &Value) -> BTreeSet<Ipv4Addr> {
+pub(crate) fn addresses(service: &Value) -> BTreeSet<IpAddr> {
     let all = tree::list(service, "spec.clusterIPs").iter().filter_map(Value::as_str);
     let first = tree::text(service, "spec.clusterIP");
     all.chain([first]).filter_map(|it| it.parse().ok()).collect()
@@ -125,7 +125,7 @@ fn health_key(service: &Value) -> Option<Key> {
     tree::integer(service, "spec.healthCheckNodePort").filter(|it| *it > 0).and_then(port_key)
 }
 
-fn address_key(address: Ipv4Addr) -> Option<Key> {
+fn address_key(address: IpAddr) -> Option<Key> {
     Key::new(INTERNAL_GROUP, "clusterips", "", &address.to_string()).ok()
 }
 
@@ -133,55 +133,64 @@ fn port_key(port: i64) -> Option<Key> {
     Key::new(INTERNAL_GROUP, "nodeports", "", &port.to_string()).ok()
 }
 
-fn assign_address(
+/// One address for each of the Service's families: the one that it names, or any.
+fn assign_addresses(
     api: &Api,
     kind: &Kind,
     new: &mut Value,
     held: &BTreeSet<Key>,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), Status> {
-    let range = api.config().service_range;
-    let wanted = tree::text(new, "spec.clusterIP").to_owned();
-    let free = |address: Ipv4Addr| {
+    let ranges = api.config().service_range;
+    let range_of = |family: &str| ranges.families().find(|it| it.family() == family);
+    let free = |address: IpAddr| {
         address_key(address).is_some_and(|key| {
             let is_free =
                 || api.store().get(&key).is_none() && ip_address::find(api, address).is_none();
             held.contains(&key) || is_free()
         })
     };
-    let path = || Path::new("spec.clusterIPs");
-    let address = if wanted.is_empty() {
-        // Addresses that people choose lie in the lower band, which is drawn from only when the rest is taken.
-        let band = range.static_band();
-        let upper = u64::from(range.len() - band);
-        let random = (0..TRIES).map(|_| band + (api.env().random_u64() % upper) as u32);
-        let all = random.chain(band..range.len()).chain(1..band);
-        all.map(|it| range.nth(it)).find(|it| free(*it)).ok_or_else(|| {
+    let n_families = ranges.families().count();
+    let named = tree::list(new, ADDRESSES).iter().filter_map(Value::as_str).take(n_families);
+    let mut given: Vec<String> = named.map(str::to_owned).collect();
+    for wanted in &given {
+        let address = wanted.parse::<IpAddr>().ok();
+        let why = match address.filter(|it| ranges.contains(*it)) {
+            Some(it) if free(it) => continue,
+            Some(_) => "provided IP is already allocated".to_owned(),
+            None => {
+                let range = address.and_then(|it| range_of(family_of(it)));
+                let range = range.map_or(ranges.to_string(), |it| it.to_string());
+                format!(
+                    "the provided IP is not in the valid range. The range of valid IPs is {range}"
+                )
+            }
+        };
+        let detail = format!("failed to allocate IP {wanted}: {why}");
+        errors.push(FieldError::invalid(Path::new(ADDRESSES), given.clone(), detail));
+    }
+    let open = tree::list(new, FAMILIES).iter().skip(given.len());
+    for range in open.filter_map(|it| range_of(it.as_str()?)) {
+        let address = candidates(api, range).find(|it| free(*it)).ok_or_else(|| {
             Status::internal(&format!(
                 "failed to allocate a serviceIP for {}: range {range} is full",
                 kind.kind
             ))
-        })?
-    } else {
-        let Some(address) = wanted.parse().ok().filter(|it| range.contains(*it)) else {
-            let detail = format!(
-                "failed to allocate IP {wanted}: the provided IP is not in the valid range. The range of valid IPs is {range}"
-            );
-            errors.push(FieldError::invalid(path(), json!([wanted]), detail));
-            return Ok(());
-        };
-        if !free(address) {
-            let detail =
-                format!("failed to allocate IP {wanted}: provided IP is already allocated");
-            errors.push(FieldError::invalid(path(), json!([wanted]), detail));
-            return Ok(());
-        }
-        address
-    };
-    tree::put(new, "spec.clusterIP", address.to_string());
-    tree::put(new, "spec.clusterIPs", json!([address.to_string()]));
-    default_ip_families(new);
+        })?;
+        given.push(address.to_string());
+    }
+    if let Some(first) = given.first() {
+        tree::put(new, "spec.clusterIP", first.as_str());
+        tree::put(new, ADDRESSES, given);
+    }
     Ok(())
+}
+
+/// Addresses that people choose lie in the lower band, which is drawn from only when the rest is taken.
+fn candidates(api: &Api, range: FamilyRange) -> impl Iterator<Item = IpAddr> + '_ {
+    let (band, size) = (u64::from(range.static_band()), range.size());
+    let random = (0..TRIES).map(move |_| band + api.env().random_u64() % (size - band));
+    random.chain(band..size).chain(1..band).map(move |it| range.nth(it))
 }
 
 /// The port on which every node says whether it has endpoints of the Service.

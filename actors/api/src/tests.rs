@@ -7,6 +7,7 @@ mod components;
 mod conversion;
 mod custom;
 mod delegates;
+mod dual_stack;
 mod flow_control;
 mod lifecycle;
 mod measured;

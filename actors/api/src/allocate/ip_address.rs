@@ -4,7 +4,7 @@
 //! them. One that somebody made by hand keeps its address from Services. Invariant: what has finalizers is not removed.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
@@ -16,13 +16,14 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::representation::{print, stored_row};
+use crate::service_range::family_of;
 
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
 
 /// The IPAddress of that name, whoever made it.
-pub(crate) fn find(api: &Api, address: Ipv4Addr) -> Option<Stored> {
+pub(crate) fn find(api: &Api, address: IpAddr) -> Option<Stored> {
     api.store().get(&key(address)?)
 }
 
@@ -38,8 +39,8 @@ pub(crate) fn all(api: &Api) -> Vec<Value> {
 pub(super) fn follow(
     api: &Api,
     service: &Value,
-    had: &BTreeSet<Ipv4Addr>,
-    has: &BTreeSet<Ipv4Addr>,
+    had: &BTreeSet<IpAddr>,
+    has: &BTreeSet<IpAddr>,
 ) -> Result<Vec<Write>, Status> {
     let mut writes = Vec::new();
     for address in has.iter().filter(|it| find(api, **it).is_none()) {
@@ -53,7 +54,7 @@ pub(super) fn follow(
 pub(super) fn release<'a>(
     api: &Api,
     service: &Value,
-    addresses: impl Iterator<Item = &'a Ipv4Addr>,
+    addresses: impl Iterator<Item = &'a IpAddr>,
 ) -> Vec<Write> {
     let remove = |stored: Stored| {
         let address: Value = serde_json::from_slice(&stored.value.body).ok()?;
@@ -67,7 +68,7 @@ pub(super) fn release<'a>(
 }
 
 /// Of an IPAddress that came with a Service: that one's namespace and name, and the address.
-pub(crate) fn place(object: &Value) -> Option<(&str, &str, Ipv4Addr)> {
+pub(crate) fn place(object: &Value) -> Option<(&str, &str, IpAddr)> {
     let parent = tree::at(object, "spec.parentRef");
     let came_along = meta::label(object, MANAGED_BY) == Some(MANAGER)
         && tree::text(parent, "resource") == "services";
@@ -76,13 +77,13 @@ pub(crate) fn place(object: &Value) -> Option<(&str, &str, Ipv4Addr)> {
 }
 
 /// The IPAddress as a client would write it.
-pub(crate) fn object(service: &Value, address: Ipv4Addr) -> Value {
+pub(crate) fn object(service: &Value, address: IpAddr) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IPAddress",
         "metadata": {
             "name": address.to_string(),
-            "labels": {FAMILY: "IPv4", MANAGED_BY: MANAGER},
+            "labels": {FAMILY: family_of(address), MANAGED_BY: MANAGER},
         },
         "spec": {"parentRef": parent(service)},
     })
@@ -93,7 +94,7 @@ fn parent(service: &Value) -> Value {
     json!({"resource": "services", "namespace": namespace, "name": name})
 }
 
-fn create(api: &Api, service: &Value, address: Ipv4Addr) -> Result<Option<Write>, Status> {
+fn create(api: &Api, service: &Value, address: IpAddr) -> Result<Option<Write>, Status> {
     let mut object = object(service, address);
     let uid = Uid::from(api.env().random_uuid());
     meta::put_uid(&mut object, &uid);
@@ -110,6 +111,6 @@ fn kind() -> &'static Kind {
         .expect("it is a built-in kind")
 }
 
-fn key(address: Ipv4Addr) -> Option<Key> {
+fn key(address: IpAddr) -> Option<Key> {
     Key::new("networking.k8s.io", "ipaddresses", "", &address.to_string()).ok()
 }

@@ -5,7 +5,7 @@
 //! as it deleted Services without their IPAddresses, goes then: nobody else would get these addresses.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use kactor_objects::status::{Reason, Status};
 use kactor_objects::{meta, tree};
@@ -40,7 +40,8 @@ impl Api {
     }
 
     async fn show_range(&self, deadline: Deadline) -> Result<(), Status> {
-        let cidrs = json!([self.config().service_range.to_string()]);
+        let cidrs: Value =
+            self.config().service_range.families().map(|it| it.to_string()).collect();
         let wanted = json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "ServiceCIDR",
@@ -107,7 +108,7 @@ impl Api {
     async fn name_address(
         &self,
         service: &Value,
-        address: Ipv4Addr,
+        address: IpAddr,
         deadline: Deadline,
     ) -> Result<(), Status> {
         let key = Key::new("", "services", meta::namespace(service), meta::name(service)).ok();

@@ -31,21 +31,32 @@ impl NoteSink for Kept {
     }
 }
 
+const SERVICES: &str = "10.96.0.0/28";
+
 impl World {
     /// With the namespaces, roles and the Service `kubernetes` in place, and a service account in `default`.
     pub async fn new() -> Self {
-        let world = Self::empty();
+        Self::with_services(SERVICES).await
+    }
+
+    /// The same with these networks of Services.
+    pub async fn with_services(networks: &str) -> Self {
+        let world = Self::empty_with(networks);
         world.api.bootstrap(world.deadline()).await.unwrap();
         world.create("serviceaccounts", json!({"metadata": {"name": "default"}})).await.unwrap();
         world
     }
 
     pub fn empty() -> Self {
+        Self::empty_with(SERVICES)
+    }
+
+    fn empty_with(networks: &str) -> Self {
         let env = Env::machine();
         let notes = Arc::new(Kept::default());
         let outside = Pretended::default();
         let config = ApiConfig {
-            service_range: "10.96.0.0/28".parse().unwrap(),
+            service_range: networks.parse().unwrap(),
             node_ports: 30000..=30003,
             encryption_keys: vec![EncryptionKey::generate(&env, 1)],
             token_keys: vec![TokenKeys::generate().unwrap()],

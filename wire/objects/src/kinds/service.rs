@@ -1,7 +1,7 @@
 //! Services: defaults, checks of ports and addresses, what an update may not change.
 //!
 //! ClusterIPs and NodePorts are given out by the api, which owns the allocations; here `None` is all that is
-//! known of them. IP families are defaulted for a single-stack IPv4 cluster by `default_ip_families`.
+//! known of them. So is a second IP family: `default_ip_families` says what holds on every cluster.
 
 use serde_json::{Value, json};
 
@@ -36,6 +36,7 @@ pub const STRATEGY: Strategy = Strategy {
     prepare_update: |new, old| {
         tree::copy(new, old, "status");
         update::keep_allocations(new, old);
+        update::keep_families(new, old);
         update::drop_left_over(new, old);
         default_ip_families(new);
     },
@@ -98,20 +99,29 @@ pub fn wants_node_ports(service: &Value) -> bool {
     }
 }
 
-/// Fills in `ipFamilies` and `ipFamilyPolicy` as a single-stack IPv4 cluster does. Who runs the endpoints of a
-/// headless Service without selector is unknown, so upstream assumes both families there.
+/// Whether it is headless and has no selector: whoever writes its endpoints may give them any addresses.
+pub fn is_unmanaged(service: &Value) -> bool {
+    tree::text(service, "spec.clusterIP") == "None"
+        && tree::is_empty(tree::at(service, "spec.selector"))
+}
+
+/// Fills in `ipFamilyPolicy` and the first of `ipFamilies`: that of the address that is asked for, else IPv4, which every cluster
+/// has first. Of an unmanaged Service upstream assumes both families.
 pub fn default_ip_families(service: &mut Value) {
     if tree::text(service, "spec.type") == "ExternalName" {
         return;
     }
-    let unmanaged = tree::text(service, "spec.clusterIP") == "None"
-        && tree::is_empty(tree::at(service, "spec.selector"));
-    let (policy, families) = match unmanaged {
-        true => ("RequireDualStack", json!(["IPv4", "IPv6"])),
-        false => ("SingleStack", json!(["IPv4"])),
-    };
+    let unmanaged = is_unmanaged(service);
+    let policy = if unmanaged { "RequireDualStack" } else { "SingleStack" };
     tree::fill(service, "spec.ipFamilyPolicy", policy);
     if tree::list(service, "spec.ipFamilies").is_empty() {
+        let families = if unmanaged && tree::text(service, "spec.ipFamilyPolicy") != "SingleStack" {
+            json!(["IPv4", "IPv6"])
+        } else if tree::text(service, "spec.clusterIP").contains(':') {
+            json!(["IPv6"])
+        } else {
+            json!(["IPv4"])
+        };
         tree::put(service, "spec.ipFamilies", families);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::{is_external, wants_node_ports};
+use super::{is_external, is_unmanaged, wants_node_ports};
 use crate::field_error::{FieldError, Path};
 use crate::meta::validate::FIELD_IS_IMMUTABLE;
 use crate::tree;
@@ -41,6 +41,19 @@ pub(super) fn keep_allocations(new: &mut Value, old: &Value) {
         && tree::integer(new, "spec.healthCheckNodePort").unwrap_or(0) == 0
     {
         tree::copy(new, old, "spec.healthCheckNodePort");
+    }
+}
+
+/// An update that is silent about families does not take IPv6 away, as the defaults would.
+pub(super) fn keep_families(new: &mut Value, old: &Value) {
+    let had_ipv6 = tree::list(old, "spec.ipFamilies").iter().any(|it| it == "IPv6");
+    if !had_ipv6 || is_unmanaged(old) || tree::text(new, "spec.type") == "ExternalName" {
+        return;
+    }
+    for path in ["spec.ipFamilyPolicy", "spec.ipFamilies"] {
+        if tree::is_empty(tree::at(new, path)) {
+            tree::copy(new, old, path);
+        }
     }
 }
 
@@ -132,7 +145,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// One value for each address family: the second may come and go with the policy, the first stays.
+/// One value for each address family: the first stays. Whether a second may come or go is for the api to say.
 fn kept(new: &Value, old: &Value, field: &str, spec: &Path) -> Vec<FieldError> {
     let path = spec.child(field);
     let (new_list, old_list) = (tree::list(new, path.as_str()), tree::list(old, path.as_str()));
@@ -141,18 +154,6 @@ fn kept(new: &Value, old: &Value, field: &str, spec: &Path) -> Vec<FieldError> {
         let why = format!("primary {} can not be unset", field.trim_end_matches('s'));
         return vec![FieldError::invalid(path.index(0), shown, why)];
     }
-    let mut errors: Vec<FieldError> = new_list
-        .iter()
-        .zip(old_list)
-        .enumerate()
-        .filter(|(_, (new, old))| new != old)
-        .map(|(at, _)| FieldError::invalid(path.index(at), shown.clone(), STAYS))
-        .collect();
-    let policy = tree::text(new, "spec.ipFamilyPolicy");
-    if new_list.len() < old_list.len() && policy != "SingleStack" {
-        let what = if field == "clusterIPs" { "clusterIP" } else { "ipFamily" };
-        let why = format!("must be set to 'SingleStack' when releasing the secondary {what}");
-        errors.push(FieldError::invalid(spec.child("ipFamilyPolicy"), policy, why));
-    }
-    errors
+    let changed = new_list.iter().zip(old_list).enumerate().filter(|(_, (new, old))| new != old);
+    changed.map(|(at, _)| FieldError::invalid(path.index(at), shown.clone(), STAYS)).collect()
 }
