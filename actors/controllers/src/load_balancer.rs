@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer get an address: one of the cluster's pool, or else those of its nodes.
+//! Services of type LoadBalancer get an address of each of their families: one of the cluster's pool, or else those of its nodes.
 //!
 //! An address of the pool is announced by one node at a time, which an annotation names: the node keeps that place while it is able to
 //! serve. Nodes' own addresses need nobody to announce them, but two Services cannot share a port there. One key for all Services:
@@ -6,14 +6,14 @@
 //! cloud-provider/controllers/service; that nodes lend their addresses follows k3s' ServiceLB.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
 use kactor_protocol::store::Key;
 use kactor_view::{Changed, ClusterView, Condition, EndpointSlice, Meta, Node, Object, Service};
 use serde_json::{Value, json};
 
-use self::pool::Pool;
+use self::pool::{Family, Pool};
 use crate::controller::{Controller, Pass};
 use crate::namespace::namespace_key;
 use crate::plan::{Note, Plan, Request, Severity};
@@ -85,20 +85,20 @@ impl Controller for LoadBalancers {
             None => from_nodes(&ours, &nodes, view),
         };
         for (service, outcome) in ours.into_iter().zip(outcomes) {
+            let trouble = outcome.as_ref().map_or_else(Some, |it| it.lack.as_ref());
+            if let Some(why) = trouble {
+                let key = &service.meta.key;
+                if told.get(key) != Some(why) {
+                    let text = "Error syncing load balancer: failed to ensure load balancer";
+                    let message = format!("{text}: {why}");
+                    plan.note(key, Severity::Warning, "SyncLoadBalancerFailed", message);
+                }
+                troubles.insert(key.clone(), why.clone());
+            }
             match outcome {
                 Ok(place) => put(&mut plan, service, &place),
-                Err(why) => {
-                    let key = &service.meta.key;
-                    if told.get(key) != Some(&why) {
-                        let text = "Error syncing load balancer: failed to ensure load balancer";
-                        let message = format!("{text}: {why}");
-                        plan.note(key, Severity::Warning, "SyncLoadBalancerFailed", message);
-                    }
-                    troubles.insert(key.clone(), why);
-                    if !may_stay(service, pool.as_ref(), view) {
-                        withdraw(&mut plan, service);
-                    }
-                }
+                Err(_) if may_stay(service, pool.as_ref(), view) => {}
+                Err(_) => withdraw(&mut plan, service),
             }
         }
         *told = troubles;
@@ -109,14 +109,16 @@ impl Controller for LoadBalancers {
 /// Where a Service is reached from outside.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Place {
-    addresses: Vec<Ipv4Addr>,
+    addresses: Vec<IpAddr>,
     /// The node that answers for them, if they are not its own anyway.
     announcer: Option<String>,
+    /// Why one of its families has none; the other serves meanwhile.
+    lack: Option<String>,
 }
 
 impl Place {
     fn ingress(&self) -> Vec<Value> {
-        let entry = |it: &Ipv4Addr| json!({"ip": it.to_string(), "ipMode": "VIP"});
+        let entry = |it: &IpAddr| json!({"ip": it.to_string(), "ipMode": "VIP"});
         self.addresses.iter().map(entry).collect()
     }
 }
@@ -210,48 +212,81 @@ fn from_pool(
             *burdens.entry(node.to_owned()).or_default() += 1;
         }
     }
-    let kept: Vec<Option<Ipv4Addr>> =
-        ours.iter().map(|it| kept_address(it, pool).filter(|it| taken.insert(*it))).collect();
+    let mut kept: Vec<Vec<IpAddr>> = ours.iter().map(|it| kept_addresses(it, pool)).collect();
+    kept.iter_mut().for_each(|it| it.retain(|it| taken.insert(*it)));
     let mut out = Vec::new();
     for (service, kept) in ours.iter().zip(kept) {
-        let address = match kept {
-            Some(it) => Ok(it),
-            None => free_address(service, pool, &taken),
-        };
-        out.push(address.map(|address| {
-            taken.insert(address);
-            let able = serving_nodes(service, nodes, view);
-            Place { addresses: vec![address], announcer: announcer(service, &able, &mut burdens) }
-        }));
+        let mut place = Place::default();
+        for family in families(service) {
+            let kept = kept.iter().copied().find(|it| Family::of(*it) == family);
+            match kept.map_or_else(|| free_address(service, family, pool, &taken), Ok) {
+                Ok(address) => place.addresses.push(address),
+                Err(why) => place.lack = place.lack.or(Some(why)),
+            }
+        }
+        if place.addresses.is_empty() {
+            out.push(Err(place.lack.unwrap_or_default()));
+            continue;
+        }
+        taken.extend(&place.addresses);
+        let able = serving_nodes(service, nodes, view);
+        out.push(Ok(Place { announcer: announcer(service, &able, &mut burdens), ..place }));
     }
     out
 }
 
-/// The address that the Service has, if it may go on having it.
-fn kept_address(service: &Service, pool: &Pool) -> Option<Ipv4Addr> {
-    let [entry] = service.ingress.as_slice() else { return None };
-    let text = entry["ip"].as_str()?;
-    let is_wanted = service.load_balancer_ip.is_empty() || service.load_balancer_ip == text;
-    text.parse().ok().filter(|it| is_wanted && pool.contains(*it))
+/// In the Service's order; at least one.
+fn families(service: &Service) -> Vec<Family> {
+    let family = |it: &String| if it == "IPv6" { Family::Ipv6 } else { Family::Ipv4 };
+    match service.ip_families.as_slice() {
+        [] => vec![Family::Ipv4],
+        some => some.iter().map(family).collect(),
+    }
+}
+
+/// The address of this family that the Service asks for. It can name one only: of its other family it takes any.
+fn requested(service: &Service, family: Family) -> Result<Option<IpAddr>, String> {
+    let (wanted, families) = (&service.load_balancer_ip, families(service));
+    match wanted.parse::<IpAddr>() {
+        _ if wanted.is_empty() => Ok(None),
+        Ok(it) if Family::of(it) == family => Ok(Some(it)),
+        Ok(it) if families.contains(&Family::of(it)) => Ok(None),
+        _ => Err(format!("requested IP {wanted} is no {} address", family.name())),
+    }
+}
+
+fn present_addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
+    service.ingress.iter().filter_map(|it| it["ip"].as_str()?.parse().ok())
+}
+
+/// The addresses that the Service has and may go on having: of each of its families one at most.
+fn kept_addresses(service: &Service, pool: &Pool) -> Vec<IpAddr> {
+    let kept = |family: Family| {
+        let mut present = present_addresses(service).filter(|it| Family::of(*it) == family);
+        let (Some(address), None) = (present.next(), present.next()) else { return None };
+        let is_wanted = requested(service, family).ok()?.is_none_or(|it| it == address);
+        (is_wanted && pool.contains(address)).then_some(address)
+    };
+    families(service).into_iter().filter_map(kept).collect()
 }
 
 fn free_address(
     service: &Service,
+    family: Family,
     pool: &Pool,
-    taken: &BTreeSet<Ipv4Addr>,
-) -> Result<Ipv4Addr, String> {
-    let wanted = &service.load_balancer_ip;
-    if wanted.is_empty() {
-        let free = pool.addresses().find(|it| !taken.contains(it));
-        return free.ok_or_else(|| format!("no address is free in the pool {pool}"));
-    }
-    match wanted.parse::<Ipv4Addr>() {
-        Ok(it) if !pool.contains(it) => {
-            Err(format!("requested IP {wanted} is not in the pool {pool}"))
+    taken: &BTreeSet<IpAddr>,
+) -> Result<IpAddr, String> {
+    match requested(service, family)? {
+        Some(it) if !pool.contains(it) => {
+            Err(format!("requested IP {it} is not in the pool {pool}"))
         }
-        Ok(it) if taken.contains(&it) => Err(format!("requested IP {wanted} is already allocated")),
-        Ok(it) => Ok(it),
-        Err(_) => Err(format!("requested IP {wanted} is no IPv4 address")),
+        Some(it) if taken.contains(&it) => Err(format!("requested IP {it} is already allocated")),
+        Some(it) => Ok(it),
+        None => pool.addresses(family).find(|it| !taken.contains(it)).ok_or_else(|| {
+            let is_plain = family == Family::Ipv4 && !pool.has(Family::Ipv6);
+            let which = if is_plain { String::new() } else { format!("{} ", family.name()) };
+            format!("no {which}address is free in the pool {pool}")
+        }),
     }
 }
 
@@ -274,22 +309,22 @@ fn announcer(
     Some(chosen)
 }
 
-/// Every able node lends its addresses; a port of theirs belongs to one Service.
+/// Every able node lends its addresses; a port of theirs belongs to one Service in each family.
 fn from_nodes(
     ours: &[&Service],
     nodes: &[&Node],
     view: &ClusterView,
 ) -> Vec<Result<Place, String>> {
-    let mut owners: BTreeMap<(&str, i64), &Service> = BTreeMap::new();
+    let mut owners: BTreeMap<(Family, &str, i64), &Service> = BTreeMap::new();
     let mut out = Vec::new();
     for service in ours.iter().copied() {
-        if let Some((_, port)) = ports(service).find(|(_, port)| HOST_PORTS.contains(port)) {
+        if let Some((.., port)) = ports(service).find(|(.., port)| HOST_PORTS.contains(port)) {
             let why = "is the nodes' own; a pool gives the service an address of its own";
             out.push(Err(format!("port {port} {why} (kactor up --load-balancer-pool)")));
             continue;
         }
         let held = ports(service).find_map(|it| Some((it, owners.get(&it).copied()?)));
-        if let Some(((protocol, port), owner)) = held {
+        if let Some(((_, protocol, port), owner)) = held {
             let owner = format!("{}/{}", owner.meta.namespace(), owner.meta.name());
             out.push(Err(format!(
                 "port {port}/{protocol} of the nodes belongs to service {owner}"
@@ -305,31 +340,41 @@ fn from_nodes(
     out
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (&str, i64)> {
-    service.ports.iter().map(|it| (it.protocol.as_str(), it.port))
+fn ports(service: &Service) -> impl Iterator<Item = (Family, &str, i64)> {
+    let of = |family| service.ports.iter().map(move |it| (family, it.protocol.as_str(), it.port));
+    families(service).into_iter().flat_map(of)
 }
 
 fn lent(service: &Service, nodes: &[&Node], view: &ClusterView) -> Result<Place, String> {
-    let mut addresses: Vec<Ipv4Addr> = if nodes.is_empty() {
+    let all: BTreeSet<IpAddr> = if nodes.is_empty() {
         // Nobody is able to: nothing is won by a change.
-        let present = service.ingress.iter().filter_map(|it| it["ip"].as_str());
-        present.filter_map(|it| it.parse().ok()).collect()
+        present_addresses(service).collect()
     } else {
         let able = serving_nodes(service, nodes, view);
         able.iter().flat_map(|it| &it.addresses).filter_map(|it| it.parse().ok()).collect()
     };
-    addresses.sort();
-    addresses.dedup();
-    let wanted = &service.load_balancer_ip;
-    if !wanted.is_empty() && !addresses.is_empty() {
-        addresses.retain(|it| it.to_string() == *wanted);
+    let mut place = Place::default();
+    for family in families(service) {
+        let mut addresses: Vec<IpAddr> =
+            all.iter().copied().filter(|it| Family::of(*it) == family).collect();
         if addresses.is_empty() {
+            if family == Family::Ipv6 && !all.is_empty() {
+                let why = "no ready node has an IPv6 address, and the cluster has no pool";
+                place.lack = Some(why.to_owned());
+            }
+            continue;
+        }
+        let wanted = requested(service, family);
+        addresses.retain(|it| wanted == Ok(None) || wanted == Ok(Some(*it)));
+        if addresses.is_empty() {
+            let wanted = &service.load_balancer_ip;
             return Err(format!(
                 "requested IP {wanted} is no address of a ready node, and the cluster has no pool"
             ));
         }
+        place.addresses.extend(addresses);
     }
-    Ok(Place { addresses, announcer: None })
+    Ok(place)
 }
 
 /// Writes what differs, the finalizer with it: who has an address is not gone before it is given back.

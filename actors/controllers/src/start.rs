@@ -69,6 +69,8 @@ const UNTRACED: TraceId = TraceId::NONE;
 pub struct ControllersConfig {
     /// Pods' addresses; `None` leaves ranges to others.
     pub pod_cidr: Option<CidrRange>,
+    /// Their IPv6 addresses, in a dual-stack cluster.
+    pub pod_cidr6: Option<CidrRange>,
     pub node_prefix: u8,
     /// PEM of the certificates that sign the API's own.
     pub root_ca: String,
@@ -165,7 +167,8 @@ pub fn start_all(
         start(&host, "controller/cluster-dns", dns)?;
     }
     if let Some(cluster) = config.pod_cidr {
-        let ipam = NodeIpam { cluster, node_prefix: config.node_prefix };
+        let ipam =
+            NodeIpam { cluster, node_prefix: config.node_prefix, cluster6: config.pod_cidr6 };
         start(&host, "controller/node-ipam", ipam)?;
     }
     Ok(host.figures)

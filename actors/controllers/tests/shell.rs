@@ -74,6 +74,7 @@ impl World {
     fn start_all(&self) {
         let config = ControllersConfig {
             pod_cidr: kactor_controllers::node_ipam::CidrRange::parse("10.244.0.0/16"),
+            pod_cidr6: None,
             node_prefix: 24,
             root_ca: "PEM".into(),
             liveness: None,

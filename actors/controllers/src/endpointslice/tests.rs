@@ -206,3 +206,30 @@ fn a_pod_wakes_the_services_that_select_it() {
     let changed = world.line("pod/a app=web");
     assert_eq!(EndpointSliceController.wakes(&changed, world.view()), [key_of("svc/web")]);
 }
+
+#[test]
+fn each_family_of_a_service_has_its_slice_and_endpoints_have_the_first() {
+    let mut life = Life::new(
+        r#"
+svc/web  port=80 .spec.ipFamilies=["IPv6","IPv4"]
+pod/a    app=web ready ip=10.0.0.1 .status.podIPs=[{"ip":"10.0.0.1"},{"ip":"fd00::1"}]
+pod/b    app=web ready ip=10.0.0.2
+"#,
+    );
+    let slices = |life: &mut Life| {
+        life.settle(&EndpointSliceController);
+        let all = life.world.view().endpoint_slices().iter().map(|it| {
+            let ips = it.endpoints.iter().filter_map(|it| it["addresses"][0].as_str());
+            format!("{} {}", it.address_type, ips.collect::<Vec<_>>().join(" "))
+        });
+        let mut all: Vec<String> = all.collect();
+        all.sort();
+        all
+    };
+    assert_eq!(slices(&mut life), ["IPv4 10.0.0.1 10.0.0.2", "IPv6 fd00::1"]);
+    life.settle(&crate::endpoints::EndpointsController);
+    let addresses = &life.field("endpoints", "/subsets/0/addresses")[0].1;
+    assert!(addresses[0]["ip"] == "fd00::1" && addresses[1].is_null(), "{addresses}");
+    life.change(&key_of("svc/web"), "/spec/ipFamilies", json!(["IPv6"]));
+    assert_eq!(slices(&mut life), ["IPv6 fd00::1"]);
+}

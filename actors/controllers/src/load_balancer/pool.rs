@@ -1,38 +1,57 @@
-//! The addresses that a cluster may give to load balancers: `192.0.2.64/28,192.0.2.100-192.0.2.120`.
+//! The addresses that a cluster may give to load balancers: `192.0.2.64/28,192.0.2.100-192.0.2.120,2001:db8::100/120`.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::node_ipam::CidrRange;
+use crate::node_ipam::{CidrRange, bits, like};
 
-/// Ranges of IPv4 addresses, in the order in which they are given out.
+/// Ranges of addresses of both families, in the order in which they are given out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
-    /// First and last address of each.
-    ranges: Vec<(u32, u32)>,
+    /// First and last address of each, of one family.
+    ranges: Vec<(IpAddr, IpAddr)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::Ipv4 } else { Self::Ipv6 }
+    }
+
+    /// As `ipFamilies` has it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ipv4 => "IPv4",
+            Self::Ipv6 => "IPv6",
+        }
+    }
 }
 
 impl Pool {
-    pub fn contains(&self, address: Ipv4Addr) -> bool {
-        let bits = address.to_bits();
-        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&bits))
+    pub fn contains(&self, address: impl Into<IpAddr>) -> bool {
+        let address = address.into();
+        self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
-        self.ranges.iter().flat_map(|(first, last)| (*first..=*last).map(Ipv4Addr::from_bits))
+    pub fn has(&self, family: Family) -> bool {
+        self.addresses(family).next().is_some()
+    }
+
+    /// Of IPv6 there may be more than anybody can count.
+    pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> + '_ {
+        let ranges = self.ranges.iter().filter(move |it| Family::of(it.0) == family);
+        ranges.flat_map(|(first, last)| (bits(*first)..=bits(*last)).map(|it| like(*first, it)))
     }
 
     pub fn overlaps(&self, network: CidrRange) -> bool {
-        let (from, to) = bounds(network);
-        self.ranges.iter().any(|(first, last)| *first <= to && from <= *last)
+        self.ranges.iter().any(|(first, last)| *first <= network.last() && network.first <= *last)
     }
-}
-
-fn bounds(network: CidrRange) -> (u32, u32) {
-    let first = network.first.to_bits();
-    let host_bits = u32::MAX.checked_shr(u32::from(network.prefix)).unwrap_or(0);
-    (first, first | host_bits)
 }
 
 impl FromStr for Pool {
@@ -44,31 +63,42 @@ impl FromStr for Pool {
     }
 }
 
-/// Of a network its own address and that of all its hosts are left out: no host may have them.
-fn range(text: &str) -> Result<(u32, u32), String> {
-    let address = |it: &str| it.trim().parse::<Ipv4Addr>().ok().map(Ipv4Addr::to_bits);
+fn range(text: &str) -> Result<(IpAddr, IpAddr), String> {
+    let address = |it: &str| it.trim().parse::<IpAddr>().ok();
     let found = if text.contains('/') {
-        CidrRange::parse(text).map(|network| match (network.prefix, bounds(network)) {
-            (31.., all) => all,
-            (_, (first, last)) => (first + 1, last - 1),
-        })
+        CidrRange::parse(text).map(of_hosts)
     } else if let Some((first, last)) = text.split_once('-') {
-        address(first).zip(address(last)).filter(|(first, last)| first <= last)
+        let ends = address(first).zip(address(last));
+        ends.filter(|(first, last)| first <= last && first.is_ipv4() == last.is_ipv4())
     } else {
         address(text).map(|it| (it, it))
     };
-    found.ok_or_else(|| {
-        format!(
+    found.ok_or_else(|| match text.contains(':') {
+        true => format!(
+            "{text:?} is neither an IPv6 network such as 2001:db8::100/120 nor a range such as 2001:db8::100-2001:db8::120"
+        ),
+        false => format!(
             "{text:?} is neither an IPv4 network such as 192.0.2.64/28 nor a range such as 192.0.2.100-192.0.2.120"
-        )
+        ),
     })
+}
+
+/// Of a network its own address is left out, and of IPv4 that of all its hosts: no host may have them.
+fn of_hosts(network: CidrRange) -> (IpAddr, IpAddr) {
+    let (first, last) = (bits(network.first), bits(network.last()));
+    let (first, last) = match Family::of(network.first) {
+        _ if last - first < 2 => (first, last),
+        Family::Ipv4 => (first + 1, last - 1),
+        Family::Ipv6 => (first + 1, last),
+    };
+    (like(network.first, first), like(network.first, last))
 }
 
 impl fmt::Display for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.ranges.iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };
-            write!(f, "{comma}{}-{}", Ipv4Addr::from_bits(*first), Ipv4Addr::from_bits(*last))?;
+            write!(f, "{comma}{first}-{last}")?;
         }
         Ok(())
     }
@@ -85,19 +115,21 @@ mod tests {
             ("192.0.2.64/31", "192.0.2.64-192.0.2.65"),
             ("192.0.2.7/32, 192.0.2.9", "192.0.2.7-192.0.2.7,192.0.2.9-192.0.2.9"),
             ("192.0.2.10 - 192.0.2.12", "192.0.2.10-192.0.2.12"),
+            ("fd00::/64", "fd00::1-fd00::ffff:ffff:ffff:ffff"),
+            ("fd00::a-fd00::c,fd00::f/128", "fd00::a-fd00::c,fd00::f-fd00::f"),
         ] {
             assert_eq!(text.parse::<Pool>().unwrap().to_string(), shown, "{text}");
         }
-        for text in ["", "192.0.2.1/24", "192.0.2.9-192.0.2.1", "fd00::/64", "192.0.2.1,"] {
+        for text in ["", "192.0.2.1/24", "192.0.2.9-192.0.2.1", "192.0.2.1-fd00::1", "192.0.2.1,"] {
             assert!(text.parse::<Pool>().is_err(), "{text}");
         }
     }
 
     #[test]
     fn a_pool_knows_its_addresses_and_neighbours() {
-        let pool: Pool = "192.0.2.10-192.0.2.11,198.51.100.0/30".parse().unwrap();
-        assert_eq!(pool.addresses().count(), 4);
-        assert!(pool.contains([198, 51, 100, 2].into()) && !pool.contains([192, 0, 2, 12].into()));
+        let pool: Pool = "192.0.2.10-192.0.2.11,fd00::/64,198.51.100.0/30".parse().unwrap();
+        assert_eq!(pool.addresses(Family::Ipv4).count(), 4);
+        assert!(pool.contains([198, 51, 100, 2]) && !pool.contains([192, 0, 2, 12]));
         let network = |text| CidrRange::parse(text).unwrap();
         assert!(pool.overlaps(network("192.0.2.0/24")) && pool.overlaps(network("0.0.0.0/0")));
         assert!(!pool.overlaps(network("10.96.0.0/16")));

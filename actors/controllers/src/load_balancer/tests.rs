@@ -165,3 +165,60 @@ fn another_controller_has_the_services_to_itself() {
     assert_eq!(places(&life), "a 198.51.100.7");
     assert_eq!(life.field("services", "/metadata/finalizers")[0].1, json!([FINALIZER]));
 }
+
+const BOTH: &str = r#".spec.type=LoadBalancer .spec.ipFamilies=["IPv4","IPv6"]"#;
+const SIX: &str = r#".spec.type=LoadBalancer .spec.ipFamilies=["IPv6"]"#;
+
+#[test]
+fn a_pool_gives_an_address_of_each_family_or_says_which_it_lacks() {
+    let pool = "192.0.2.64/30,fd00::/64";
+    for (pool, services, expected, said) in [
+        (
+            pool,
+            format!("svc/a {BOTH}\nsvc/b {SIX}"),
+            "a 192.0.2.65+fd00::1 by n1, b fd00::2 by n2",
+            "",
+        ),
+        (
+            pool,
+            format!("svc/a {BOTH} .spec.loadBalancerIP=fd00:0::9"),
+            "a 192.0.2.65+fd00::9 by n1",
+            "",
+        ),
+        (pool, format!("svc/a {SIX} .spec.loadBalancerIP=192.0.2.65"), "a -", "is no IPv6 address"),
+        ("192.0.2.65", format!("svc/a {BOTH}"), "a 192.0.2.65 by n1", "no IPv6 address is free"),
+        ("fd00::1", "svc/a .spec.type=LoadBalancer".to_owned(), "a -", "no IPv4 address is free"),
+        ("", format!("svc/a {BOTH}"), "a 192.0.2.1+192.0.2.2", "no ready node has an IPv6 address"),
+    ] {
+        let life = life(pool, &services);
+        assert_eq!(places(&life), expected, "{services}");
+        let (view, key, facts) = (life.world.view(), everything(), crate::plan::Facts::default());
+        let pass = Pass { view, key: &key, facts: &facts, now: Timestamp::EPOCH };
+        let told = LoadBalancers.reconcile(&pass, &mut Troubles::new()).to_string();
+        assert!(told.contains(said) && told.is_empty() == said.is_empty(), "{services}: {told}");
+    }
+}
+
+#[test]
+fn a_second_family_comes_and_goes_while_the_first_address_stays() {
+    let mut life = life("fd00::/64,192.0.2.64/30", &format!("svc/a {SIX}\nsvc/b {SIX}"));
+    for (families, expected) in [
+        (json!(["IPv6", "IPv4"]), "a fd00::1 by n1, b fd00::2+192.0.2.65 by n2"),
+        (json!(["IPv6"]), "a fd00::1 by n1, b fd00::2 by n2"),
+    ] {
+        life.change(&key_of("svc/b"), "/spec/ipFamilies", families);
+        life.settle(&LoadBalancers);
+        assert_eq!(places(&life), expected);
+    }
+}
+
+#[test]
+fn nodes_lend_the_addresses_of_a_services_families_and_each_family_has_its_ports() {
+    let services =
+        format!("svc/a .spec.type=LoadBalancer port=80\nsvc/b {SIX} port=80\nsvc/c {BOTH} port=81");
+    let mut life = life("", &services);
+    let addresses = ["192.0.2.1", "fd00::1"].map(|it| json!({"type": "InternalIP", "address": it}));
+    life.change(&key_of("node/n1"), "/status/addresses", json!(addresses));
+    life.settle(&LoadBalancers);
+    assert_eq!(places(&life), "a 192.0.2.1+192.0.2.2, b fd00::1, c 192.0.2.1+192.0.2.2+fd00::1");
+}
