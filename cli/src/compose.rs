@@ -18,7 +18,6 @@ use kactor_api::{Api, ApiConfig, Endpoint, ServiceRange};
 use kactor_cluster::records::Records;
 use kactor_control::outlook::Outlook;
 use kactor_control::{ServedAt, bootstrap};
-use kactor_controllers::node_ipam::CidrRange;
 use kactor_drivers::driver::Driver;
 use kactor_gateway::pki::CERTIFICATE_LIFETIME;
 use kactor_gateway::{Gateway, GatewayConfig, Limits, Listener, Pki, WayOut};
@@ -74,6 +73,7 @@ pub struct Plan {
     pub network: Option<PodNetwork>,
     /// Nodes of this host; more than one only where pods pretend.
     pub n_nodes: u32,
+    /// Each an IPv4 network, and behind a comma an IPv6 one if the cluster is dual-stack.
     pub pod_cidr: String,
     pub service_cidr: String,
     /// What the cluster shall be told of its load balancers' addresses.
@@ -93,6 +93,10 @@ pub struct Plan {
 }
 
 impl Plan {
+    pub fn is_dual_stack(&self) -> bool {
+        crate::networks::split(&self.service_cidr).1.is_some()
+    }
+
     /// Where one of the other hosts is, by the operator's word.
     fn peers(&self) -> &[SocketAddr] {
         self.kept.as_ref().map_or(&[], |it| &it.peers)
@@ -143,9 +147,7 @@ impl Cluster {
             .service_cidr
             .parse()
             .with_context(|| format!("--service-cidr {}", plan.service_cidr))?;
-        let pod_cidr = CidrRange::parse(&plan.pod_cidr).with_context(|| {
-            format!("--pod-cidr {:?} is no IPv4 network such as 10.244.0.0/16", plan.pod_cidr)
-        })?;
+        let (pod_cidr, pod_cidr6) = crate::networks::of_pods(&plan.pod_cidr)?;
         let addresses = machine_facts::addresses(plan.listen.ip());
         let kubelet_socket = match plan.runtime {
             Runtime::None => None,
@@ -258,6 +260,7 @@ impl Cluster {
             plan: plan.clone(),
             addresses,
             pod_cidr,
+            pod_cidr6,
             service_range,
             root_ca: pki.ca_pem().to_owned(),
             sign: certificates::signing(env, &pki),

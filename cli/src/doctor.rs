@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::args::{DoctorArgs, Output, UpArgs};
 use crate::client::block_on;
 use crate::data_dir::{DataDir, Holder};
+use crate::kept::Kept;
 use crate::networks;
 use crate::print::table;
 
@@ -390,7 +391,11 @@ fn kubelet_port(remembered: Option<u16>, holder: Option<&Holder>) -> Finding {
 /// The networks that `up` takes when it is told no others.
 fn host_networks(dir: &DataDir) -> Finding {
     let host = networks::of_host(&crate::node_parts::instance(dir));
-    let (pods, services) = (UpArgs::POD_CIDR, UpArgs::SERVICE_CIDR);
+    let kept = Kept::read(dir).ok().flatten().filter(Kept::is_dual_stack);
+    let (pods, services) = match &kept {
+        Some(kept) => (kept.pod_cidr.as_str(), kept.service_cidr.as_str()),
+        None => (UpArgs::POD_CIDR, UpArgs::SERVICE_CIDR),
+    };
     match networks::check(pods, services, &host) {
         Ok(()) => {
             let found = format!("{pods} for pods and {services} for services are free");

@@ -54,6 +54,10 @@ impl Kept {
         self.joined || self.was_one_of_several || self.hosts.len() > 1
     }
 
+    pub fn is_dual_stack(&self) -> bool {
+        crate::networks::split(&self.service_cidr).1.is_some()
+    }
+
     /// Whether there are hosts that this one may look for.
     pub fn has_others(&self) -> bool {
         self.hosts.iter().any(|it| it.host.as_str() != self.node)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
-use kactor_controllers::load_balancer::pool::Pool;
+use kactor_controllers::load_balancer::pool::{Family, Pool};
 use kactor_controllers::load_balancer::{ELSEWHERE, POOL_ANNOTATION};
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_protocol::{Deadline, TraceId};
@@ -21,7 +21,14 @@ pub fn check(text: &str, pods: &str, services: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     let pool = text.parse::<Pool>().map_err(|why| anyhow!("--load-balancer-pool: {why}"))?;
-    for (whose, network) in [("pods", pods), ("services", services)] {
+    if pool.has(Family::Ipv6) && crate::networks::split(services).1.is_none() {
+        bail!(
+            "--load-balancer-pool {text} has IPv6 addresses, and services of this cluster have IPv4 alone; leave them out, or make \
+             a cluster with IPv6 networks in --pod-cidr and --service-cidr"
+        );
+    }
+    let of_pods = pods.split(',').map(|it| ("pods", it));
+    for (whose, network) in of_pods.chain(services.split(',').map(|it| ("services", it))) {
         if CidrRange::parse(network).is_some_and(|it| pool.overlaps(it)) {
             bail!(
                 "--load-balancer-pool {text} overlaps {network}, the network of {whose}; name free addresses of the network that \
@@ -57,6 +64,8 @@ mod tests {
 
     #[test]
     fn a_pool_is_free_of_pods_and_services() {
+        let refused = check("2001:db8::/120", "10.244.0.0/16", "10.96.0.0/16").unwrap_err();
+        assert!(refused.to_string().contains("have IPv4 alone"), "{refused}");
         for (pool, words) in [
             ("none", ""),
             ("elsewhere", ""),
@@ -65,8 +74,10 @@ mod tests {
             ("10.244.7.1", "the network of pods"),
             ("10.0.0.0/8", "the network of pods"),
             ("10.96.3.0/24", "the network of services"),
+            ("192.0.2.64/28,2001:db8::/120", ""),
+            ("fd01::7", "fd01::/56, the network of pods"),
         ] {
-            match check(pool, "10.244.0.0/16", "10.96.0.0/16") {
+            match check(pool, "10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd02::/112") {
                 Ok(()) => assert_eq!(words, "", "{pool}"),
                 Err(error) => {
                     assert!(!words.is_empty() && error.to_string().contains(words), "{error}");

@@ -1,7 +1,7 @@
 //! What this host is: read once from /proc, /etc and the kernel, for the Node object.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use kactor_agent::node_object::Machine;
@@ -109,6 +109,32 @@ pub fn addresses_now(listen: IpAddr) -> Vec<String> {
     found.map(|it| it.to_string()).collect()
 }
 
+/// The addresses of a node of a dual-stack cluster: behind its IPv4 address an IPv6 one of the same interface, if that has one.
+pub fn with_ipv6(mut addresses: Vec<String>) -> Vec<String> {
+    let is_first = |it: IpAddr| addresses.first() == Some(&it.to_string());
+    let link = nix::ifaddrs::getifaddrs().into_iter().flatten().find(|it| {
+        it.address.is_some_and(|it| it.as_sockaddr_in().is_some_and(|it| is_first(it.ip().into())))
+    });
+    let found =
+        link.and_then(|it| lasting_ipv6(&read_file("/proc/net/if_inet6"), &it.interface_name));
+    addresses.extend(found.map(|it| it.to_string()));
+    addresses
+}
+
+/// Of the link's global addresses one that is usable and lasts, and always the same. The table has address, index, prefix length,
+/// scope, flags and link; an address with a network comes before a lone one, which may be a load balancer's.
+fn lasting_ipv6(table: &str, link: &str) -> Option<Ipv6Addr> {
+    /// `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
+    const UNFIT: u32 = 0x01 | 0x08 | 0x20 | 0x40;
+    let fit = table.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [address, _, prefix, "00", flags, name] = fields[..] else { return None };
+        let is_fit = name == link && u32::from_str_radix(flags, 16).ok()? & UNFIT == 0;
+        is_fit.then_some((prefix == "80", u128::from_str_radix(address, 16).ok()?))
+    });
+    fit.min().map(|it| Ipv6Addr::from_bits(it.1))
+}
+
 /// The addresses of this host's own interfaces.
 fn of_interfaces() -> impl Iterator<Item = IpAddr> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
@@ -146,6 +172,23 @@ fn is_virtual(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_is_known_by_a_global_ipv6_address_that_lasts() {
+        let table = "\
+00000000000000000000000000000001 01 80 10 80       lo
+fe800000000000000000000000000001 02 40 20 80     eth0
+20010db8000000000000000000000001 02 40 00 01     eth0
+20010db8000000000000000000000002 02 80 00 80     eth0
+20010db8000000000000000000000003 02 40 00 c0     eth0
+20010db8000000000000000000000005 02 40 00 00     eth0
+20010db8000000000000000000000004 03 80 00 80     eth1
+";
+        let found = |link| lasting_ipv6(table, link).map(|it| it.to_string());
+        assert_eq!(found("eth0").as_deref(), Some("2001:db8::5"));
+        assert_eq!(found("eth1").as_deref(), Some("2001:db8::4"));
+        assert_eq!(found("lo"), None);
+    }
 
     #[test]
     fn files_of_the_host_are_read_as_they_are_written() {

@@ -3,46 +3,53 @@
 //! Pods and services are reached by routes and rules of this host. A network that overlaps one of the host's own would
 //! cut it off from its neighbours, so it is refused with the flag that mends it.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use anyhow::{Context, bail};
+use kactor_controllers::node_ipam::CidrRange as Network;
 use kactor_network::names::Names;
+use nix::sys::socket::SockaddrStorage;
 
-/// An IPv4 network: its first address and prefix length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    first: u32,
-    prefix: u8,
+const PODS: &str = "--pod-cidr";
+const SERVICES: &str = "--service-cidr";
+/// Kubernetes cuts at most 65,536 /64s from the network of pods; a node takes at least a /120.
+const PODS_IPV6_PREFIXES: RangeInclusive<u8> = 48..=120;
+/// Kubernetes gives out addresses of nothing larger than a /64.
+const SERVICES_IPV6_PREFIXES: RangeInclusive<u8> = 64..=124;
+
+/// The IPv4 and the IPv6 part of `10.244.0.0/16,fd00:10:244::/56`. Networks are kept, saved and told to joining hosts as that
+/// one text.
+pub fn split(text: &str) -> (&str, Option<&str>) {
+    text.split_once(',').map_or((text, None), |(first, second)| (first, Some(second)))
 }
 
-impl Network {
-    fn of(address: Ipv4Addr, prefix: u8) -> Self {
-        Self { first: address.to_bits() & mask(prefix), prefix }
-    }
-
-    /// `10.244.0.0/16`; bits behind the prefix must be zero.
-    fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = text.split_once('/')?;
-        let address: Ipv4Addr = address.parse().ok()?;
-        let prefix: u8 = prefix.parse().ok().filter(|it| *it <= 32)?;
-        let network = Self::of(address, prefix);
-        (network.first == address.to_bits()).then_some(network)
-    }
-
-    fn overlaps(self, other: Self) -> bool {
-        let shorter = mask(self.prefix.min(other.prefix));
-        self.first & shorter == other.first & shorter
-    }
+/// The networks of pods, IPv4 and IPv6.
+pub fn of_pods(text: &str) -> anyhow::Result<(Network, Option<Network>)> {
+    parse(PODS, text, ("10.244.0.0/16", "fd00:10:244::/56"))
 }
 
-fn mask(prefix: u8) -> u32 {
-    u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0)
-}
-
-impl std::fmt::Display for Network {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", Ipv4Addr::from_bits(self.first), self.prefix)
+fn parse(
+    flag: &str,
+    text: &str,
+    (example, example6): (&str, &str),
+) -> anyhow::Result<(Network, Option<Network>)> {
+    let (first, second) = split(text);
+    if first.contains(':') {
+        bail!(
+            "{flag} {text} begins with IPv6, and a cluster has IPv4 always and first; write both, as in {example},{example6}"
+        );
     }
+    let form = "an address, its length, no bits behind it";
+    let ipv4 = Network::parse(first).with_context(|| {
+        format!("{flag} {first:?} is no IPv4 network such as {example} ({form})")
+    })?;
+    let ipv6 = second.map(|text| {
+        Network::parse(text).filter(|it| it.first.is_ipv6()).with_context(|| {
+            format!("{flag} has {text:?} behind its comma, which is no IPv6 network such as {example6} ({form})")
+        })
+    });
+    Ok((ipv4, ipv6.transpose()?))
 }
 
 /// A network that the host is in, and by which link.
@@ -58,40 +65,77 @@ pub fn of_host(instance: &str) -> Vec<HostNetwork> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
     all.filter(|it| !own.owns_link(&it.interface_name))
         .filter_map(|it| {
-            let address = it.address?.as_sockaddr_in()?.ip();
-            let prefix = it.netmask?.as_sockaddr_in()?.ip().to_bits().count_ones() as u8;
-            Some(HostNetwork { link: it.interface_name, network: Network::of(address, prefix) })
+            let (address, prefix) = (address_of(&it.address?)?, address_of(&it.netmask?)?);
+            let prefix = match prefix {
+                IpAddr::V4(it) => it.to_bits().count_ones(),
+                IpAddr::V6(it) => it.to_bits().count_ones(),
+            };
+            let network = Network::around(address, prefix as u8);
+            Some(HostNetwork { link: it.interface_name, network })
         })
         .collect()
 }
 
-/// Those that have nothing of the pods' network.
+fn address_of(socket: &SockaddrStorage) -> Option<IpAddr> {
+    let ipv4 = socket.as_sockaddr_in().map(|it| it.ip().into());
+    ipv4.or_else(|| socket.as_sockaddr_in6().map(|it| it.ip().into()))
+}
+
+/// Those that have nothing of the pods' networks.
 pub fn outside(pods: &str, host: Vec<HostNetwork>) -> Vec<HostNetwork> {
-    let pods = Network::parse(pods);
-    let is_outside = |it: &HostNetwork| pods.is_none_or(|pods| !it.network.overlaps(pods));
-    host.into_iter().filter(is_outside).collect()
+    let pods: Vec<Network> = pods.split(',').filter_map(Network::parse).collect();
+    host.into_iter().filter(|it| pods.iter().all(|pods| !it.network.overlaps(*pods))).collect()
 }
 
 /// Both networks as they may be used, or a sentence that names the flag.
 pub fn check(pods: &str, services: &str, host: &[HostNetwork]) -> anyhow::Result<()> {
-    let parse = |flag: &str, text: &str, example: &str| {
-        Network::parse(text).with_context(|| {
-            format!("{flag} {text:?} is no IPv4 network such as {example} (an address, its length, no bits behind it)")
-        })
-    };
-    let pod_network = parse("--pod-cidr", pods, "10.244.0.0/16")?;
-    let service_network = parse("--service-cidr", services, "10.96.0.0/16")?;
-    if pod_network.prefix > 24 {
+    let (pods4, pods6) = of_pods(pods)?;
+    let (services4, services6) = parse(SERVICES, services, ("10.96.0.0/16", "fd00:10:96::/112"))?;
+    if pods4.prefix > 24 {
         bail!(
-            "--pod-cidr {pods} is too small: a node takes a /24 of it; take one of /24 or shorter"
+            "--pod-cidr {pods4} is too small: a node takes a /24 of it; take one of /24 or shorter"
         );
     }
-    if pod_network.overlaps(service_network) {
+    check_free(pods4, services4, host)?;
+    match (pods6, services6) {
+        (None, None) => Ok(()),
+        (Some(pods), Some(services)) => {
+            check_ipv6(PODS, pods, &PODS_IPV6_PREFIXES)?;
+            check_ipv6(SERVICES, services, &SERVICES_IPV6_PREFIXES)?;
+            check_free(pods, services, host)
+        }
+        (Some(_), None) => bail!(
+            "--pod-cidr has an IPv6 network and --service-cidr has none; pods and services need the same families, as with --service-cidr {services},fd00:10:96::/112"
+        ),
+        (None, Some(_)) => bail!(
+            "--service-cidr has an IPv6 network and --pod-cidr has none; pods and services need the same families, as with --pod-cidr {pods},fd00:10:244::/56"
+        ),
+    }
+}
+
+fn check_ipv6(flag: &str, network: Network, prefixes: &RangeInclusive<u8>) -> anyhow::Result<()> {
+    if !prefixes.contains(&network.prefix) {
+        let how = if network.prefix < *prefixes.start() { "large" } else { "small" };
+        let (shortest, longest) = (prefixes.start(), prefixes.end());
+        bail!("{flag} {network} is too {how}; take one between /{shortest} and /{longest}");
+    }
+    let is_in = |it: &str| Network::parse(it).is_some_and(|it| it.overlaps(network));
+    if ["::/8", "fe80::/10", "ff00::/8"].into_iter().any(is_in) {
+        bail!(
+            "{flag} {network} has reserved, link-local or multicast addresses, which are not routed; take a part of fd00::/8 or of your global network"
+        );
+    }
+    Ok(())
+}
+
+/// Of one family.
+fn check_free(pods: Network, services: Network, host: &[HostNetwork]) -> anyhow::Result<()> {
+    if pods.overlaps(services) {
         bail!(
             "--pod-cidr {pods} and --service-cidr {services} overlap, so an address could be a pod's and a service's; name two that do not"
         );
     }
-    for (flag, network) in [("--pod-cidr", pod_network), ("--service-cidr", service_network)] {
+    for (flag, network) in [(PODS, pods), (SERVICES, services)] {
         if let Some(it) = host.iter().find(|it| it.network.overlaps(network)) {
             let whose = if it.link.starts_with("kb-") { " (pods of another kactor)" } else { "" };
             bail!(
@@ -119,6 +163,7 @@ mod tests {
                 link: "kb-1".to_owned(),
                 network: Network::parse("10.70.0.0/24").unwrap(),
             },
+            HostNetwork { link: "eth0".to_owned(), network: Network::parse("fd07::/64").unwrap() },
         ];
         for (pods, services, words) in [
             ("10.244.0.0/16", "10.96.0.0/16", ""),
@@ -137,6 +182,17 @@ mod tests {
             ("10.70.0.0/16", "10.96.0.0/16", "by kb-1 (pods of another kactor); name"),
             ("10.244.0.0/16", "192.168.7.0/28", "with --service-cidr"),
             ("0.0.0.0/0", "10.96.0.0/16", "overlap"),
+            ("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd02::/112", ""),
+            ("fd01::/56,10.244.0.0/16", "10.96.0.0/16,fd02::/112", "IPv4 always and first"),
+            ("10.244.0.0/16,fd01::/56", "10.96.0.0/16", "--service-cidr has none"),
+            ("10.244.0.0/16", "10.96.0.0/16,fd02::/112", "--pod-cidr has none"),
+            ("10.244.0.0/16,10.245.0.0/16", "10.96.0.0/16", "is no IPv6 network"),
+            ("10.244.0.0/16,fd01::/56,fd03::/56", "10.96.0.0/16", "is no IPv6 network"),
+            ("10.244.0.0/16,fd01::/47", "10.96.0.0/16,fd02::/112", "fd01::/47 is too large"),
+            ("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd02::/125", "fd02::/125 is too small"),
+            ("10.244.0.0/16,fe80::/56", "10.96.0.0/16,fd02::/112", "link-local"),
+            ("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd01::/112", "overlap, so"),
+            ("10.244.0.0/16,fd07::/56", "10.96.0.0/16,fd02::/112", "overlaps fd07::/64"),
         ] {
             match check(pods, services, &host) {
                 Ok(()) => assert_eq!(words, "", "{pods} {services}"),

@@ -144,10 +144,12 @@ pub fn docker_socket() -> anyhow::Result<PathBuf> {
 }
 
 fn network_config(dir: &DataDir, node: &str, service_cidr: &str, domain: &str) -> NetworkConfig {
+    let (service_cidr, service_cidr6) = crate::networks::split(service_cidr);
     NetworkConfig {
         instance: instance(dir),
         node_name: node.to_owned(),
         service_cidr: service_cidr.to_owned(),
+        service_cidr6: service_cidr6.map(str::to_owned),
         domain: domain.to_owned(),
         data_dir: dir.root().join("network"),
         resolvers: nameservers(),

@@ -159,14 +159,18 @@ pub fn start_node(
     let NodeStart { system, plan, addresses, kubelet, .. } = *start;
     let version = parts.driver.version();
     let (dir, listen) = (plan.dir.root(), plan.listen.ip());
-    let machine = machine_facts::read(&plan.node_name, &version, addresses, dir, kubelet);
+    let mut machine = machine_facts::read(&plan.node_name, &version, addresses, dir, kubelet);
+    let of_families: fn(Vec<String>) -> Vec<String> =
+        if plan.is_dual_stack() { machine_facts::with_ipv6 } else { std::convert::identity };
+    machine.addresses = of_families(machine.addresses);
     let serves_dns = parts.plumbing.cluster_dns().is_some();
     let kept = kept_free(&plan.care.thresholds, Resource::Memory, machine.memory_bytes);
     let cpus = plan.care.n_cpus().unwrap_or(machine.cpus);
     let machine = Arc::new(Machine { cpus, serves_dns, memory_kept_bytes: Some(kept), ..machine });
     let mut host = parts.host(system.env(), session.clone(), node_config(start, &machine));
-    host.addresses =
-        HostAddresses::new(machine.addresses.clone(), move || machine_facts::addresses_now(listen));
+    host.addresses = HostAddresses::new(machine.addresses.clone(), move || {
+        of_families(machine_facts::addresses_now(listen))
+    });
     let gauge: Arc<dyn Gauge> = Arc::new(ProcFiles::new(dir));
     host.gauge = (!parts.driver.forgets()).then_some(gauge); // Pods that pretend use nothing.
     host.care = plan.care.clone();

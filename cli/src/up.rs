@@ -46,7 +46,8 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let invitation = Invitation::of(args)?;
     join::check(&dir, kept.as_ref(), invitation.as_ref())?;
     let wishes = wishes(args, kept.as_ref())?;
-    check(args, &dir, &wishes)?;
+    check_families(args, kept.as_ref())?;
+    check(args, &dir, &wishes, kept.as_ref())?;
     if let Some(pool) = &args.load_balancer_pool {
         let (pods, services) = cluster_networks(args, kept.as_ref());
         load_balancer_pool::check(pool, &pods, &services)?;
@@ -137,10 +138,31 @@ fn wishes(args: &UpArgs, kept: Option<&Kept>) -> anyhow::Result<Wishes> {
 
 /// Of pods and of services: one matter of all hosts of a cluster.
 fn cluster_networks(args: &UpArgs, kept: Option<&Kept>) -> (String, String) {
-    let kept_on = kept.filter(|it| it.joined || it.was_one_of_several);
+    let kept_on = kept.filter(|it| it.joined || it.was_one_of_several || it.is_dual_stack());
     let pods = kept_on.map_or(&args.pod_cidr, |it| &it.pod_cidr);
     let services = kept_on.map_or(&args.service_cidr, |it| &it.service_cidr);
     (pods.clone(), services.clone())
+}
+
+/// A cluster has the families that it was made with: nobody may change the ranges that nodes have.
+fn check_families(args: &UpArgs, kept: Option<&Kept>) -> anyhow::Result<()> {
+    let Some(kept) = kept else { return Ok(()) };
+    for (flag, asked, usual, has) in [
+        ("--pod-cidr", &args.pod_cidr, UpArgs::POD_CIDR, &kept.pod_cidr),
+        ("--service-cidr", &args.service_cidr, UpArgs::SERVICE_CIDR, &kept.service_cidr),
+    ] {
+        if kept.is_dual_stack() && asked != usual && asked != has {
+            bail!(
+                "{flag} {asked}: this dual-stack cluster was made with {has}, and its nodes and services have addresses of that; leave the flag out, or make a new cluster (another --data-dir, or `kactor down --purge`, which deletes this one)"
+            );
+        }
+        if !kept.is_dual_stack() && asked.contains(':') {
+            bail!(
+                "{flag} {asked}: this cluster was made with IPv4 alone, and its nodes cannot get a second range; leave IPv6 out, or make a new cluster (another --data-dir, or `kactor down --purge`, which deletes this one)"
+            );
+        }
+    }
+    Ok(())
 }
 
 fn plan(dir: DataDir, args: &UpArgs, wishes: Wishes, kept: Option<Kept>) -> Plan {
@@ -181,7 +203,7 @@ async fn let_in(
 }
 
 /// What cannot be, before anything is made: each refusal says what, why and what to do.
-fn check(args: &UpArgs, dir: &DataDir, wishes: &Wishes) -> anyhow::Result<()> {
+fn check(args: &UpArgs, dir: &DataDir, wishes: &Wishes, kept: Option<&Kept>) -> anyhow::Result<()> {
     check_node_name(&wishes.node)?;
     // A host that is there already keeps its name and its control plane; its log says why the node does not register.
     if wishes.runtime != Runtime::None && !dir.cluster_name().exists() {
@@ -228,16 +250,7 @@ fn check(args: &UpArgs, dir: &DataDir, wishes: &Wishes) -> anyhow::Result<()> {
     if let Some(folder) = &args.pod_manifest_path {
         manifests::check(folder)?;
     }
-    let host_networks = match wishes.runtime {
-        Runtime::Hollow | Runtime::None => Vec::new(), // Their pods have no packets.
-        _ => networks::of_host(&crate::node_parts::instance(dir)),
-    };
-    let host_networks = match pod_network::check(dir, args.network, wishes.runtime)? {
-        PodNetwork::Own => host_networks,
-        // Plugins have links of their own in the pods' network.
-        PodNetwork::Cni => networks::outside(&args.pod_cidr, host_networks),
-    };
-    networks::check(&args.pod_cidr, &args.service_cidr, &host_networks)?;
+    check_networks(args, dir, wishes.runtime, kept)?;
     if wishes.runtime == Runtime::Docker {
         crate::client::block_on(async {
             Ok(kactor_docker::Engine::connect(&crate::node_parts::docker_socket()?).await?)
@@ -252,6 +265,28 @@ fn check(args: &UpArgs, dir: &DataDir, wishes: &Wishes) -> anyhow::Result<()> {
         .context("--runtime cri")?;
     }
     Ok(())
+}
+
+fn check_networks(
+    args: &UpArgs,
+    dir: &DataDir,
+    runtime: Runtime,
+    kept: Option<&Kept>,
+) -> anyhow::Result<()> {
+    let (pods, services) = match kept.filter(|it| it.is_dual_stack()) {
+        Some(kept) => (&kept.pod_cidr, &kept.service_cidr),
+        None => (&args.pod_cidr, &args.service_cidr),
+    };
+    let host_networks = match runtime {
+        Runtime::Hollow | Runtime::None => Vec::new(), // Their pods have no packets.
+        _ => networks::of_host(&crate::node_parts::instance(dir)),
+    };
+    let host_networks = match pod_network::check(dir, args.network, runtime)? {
+        PodNetwork::Own => host_networks,
+        // Plugins have links of their own in the pods' network.
+        PodNetwork::Cni => networks::outside(pods, host_networks),
+    };
+    networks::check(pods, services, &host_networks)
 }
 
 /// Before anything is made; whoever takes the port in between is found again when the gateway listens.

@@ -8,6 +8,7 @@ mod access;
 mod access_webhooks;
 mod custom_kinds;
 mod discovery;
+mod dual_stack;
 mod everyday;
 mod lifecycle;
 mod objects;

@@ -81,15 +81,20 @@ pub struct UpArgs {
     pub kubelet_dir: PathBuf,
 
     /// Addresses of pods.
-    #[arg(long, value_name = "CIDR", default_value = Self::POD_CIDR, help_heading = NETWORK)]
+    ///
+    /// A dual-stack cluster is made with an IPv6 network behind the IPv4 one, here and in --service-cidr:
+    /// 10.244.0.0/16,fd00:10:244::/56. Its later starts need neither flag.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = Self::POD_CIDR, help_heading = NETWORK)]
     pub pod_cidr: String,
     /// Addresses of services.
-    #[arg(long, value_name = "CIDR", default_value = Self::SERVICE_CIDR, help_heading = NETWORK)]
+    ///
+    /// Of a dual-stack cluster: 10.96.0.0/16,fd00:10:96::/112.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = Self::SERVICE_CIDR, help_heading = NETWORK)]
     pub service_cidr: String,
     /// Addresses of services of type LoadBalancer: free ones of the network that the nodes are in.
     ///
-    /// Networks or ranges with commas between them. The cluster keeps them; `none` takes them back. Without any, such services have
-    /// the nodes' addresses. `elsewhere` leaves such services to another controller, such as MetalLB.
+    /// Networks or ranges of either family, with commas between them. The cluster keeps them; `none` takes them back. Without any,
+    /// such services have the nodes' addresses. `elsewhere` leaves such services to another controller, such as MetalLB.
     #[arg(long, value_name = "CIDR|RANGE,...", help_heading = NETWORK)]
     pub load_balancer_pool: Option<String>,
     /// What connects pods; it is kept for later starts. All hosts of a cluster take the same. Default: own.

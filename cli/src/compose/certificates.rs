@@ -70,7 +70,7 @@ fn nameable(
     services: ServiceRange,
 ) -> Option<IpAddr> {
     let is_others = |(name, it): (&HostId, &HostRecord)| name != host && it.address.ip() == address;
-    let is_service = matches!(address, IpAddr::V4(it) if services.contains(it));
+    let is_service = services.contains(address);
     let is_own = !(address.is_loopback() || address.is_unspecified() || is_service);
     (is_own && !hosts.iter().any(is_others)).then_some(address)
 }

@@ -28,6 +28,7 @@ pub(super) struct Rest {
     pub plan: Plan,
     pub addresses: Vec<IpAddr>,
     pub pod_cidr: CidrRange,
+    pub pod_cidr6: Option<CidrRange>,
     pub service_range: ServiceRange,
     pub root_ca: String,
     pub sign: Sign,
@@ -117,6 +118,7 @@ impl Rest {
     fn settings(&self) -> anyhow::Result<Settings> {
         Ok(Settings {
             pod_cidr: self.pod_cidr,
+            pod_cidr6: self.pod_cidr6,
             root_ca: self.root_ca.clone(),
             cluster_dns: ClusterDns { address: self.service_range.dns() },
             sign: Some(self.sign.clone()),

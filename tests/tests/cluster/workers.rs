@@ -87,6 +87,38 @@ fn pods_of_two_workers_reach_each_other_and_a_service_also_after_the_kill_of_a_w
     wait_until("and the service", || fetched(&kubectl, NAME));
 }
 
+#[test]
+fn pods_of_two_hosts_of_a_dual_stack_cluster_reach_each_other_and_a_service_over_ipv6() {
+    let (Some(program), true) = (kubectl::programs().pop(), busybox::is_available()) else {
+        return skip("this needs kubectl and the package busybox-static");
+    };
+    let Some(mut hosts) = Hosts::new(2) else { return };
+    let own = [0, 1].map(|index| hosts.all()[index].give_ipv6());
+    (0..2).for_each(|index| hosts.host(index).run_on("embedded"));
+    let (pods, services) = ("10.244.0.0/16,fd00:10:244::/56", "10.96.0.0/16,fd00:10:96::/112");
+    hosts.host(0).spawn_with(&["--pod-cidr", pods, "--service-cidr", services]);
+    hosts.host(0).wait_ready();
+    hosts.join(1, "worker"); // It is told the networks at the door.
+    for host in hosts.all() {
+        let tarball = busybox::tarball(host.folder());
+        let imported = host.kactor(&["image", "import", tarball.to_str().unwrap()]);
+        assert!(imported.is_ok(), "{}", imported.both());
+    }
+    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
+    kubectl.until(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    // The service, which stands last, has IPv6 alone: its name leads nowhere else.
+    kubectl.give(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
+    kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
+    assert_eq!(kubectl.field("node/host-2", ".status.addresses[1].address"), own[1]);
+    let address = kubectl.field("pod/server", ".status.podIPs[1].ip");
+    let service = kubectl.field("service/server", ".spec.clusterIP");
+    assert!(address.starts_with("fd00:10:244:") && service.starts_with("fd00:10:96:"));
+    let over_ipv4 = format!("{}:8080", kubectl.field("pod/server", ".status.podIP"));
+    for to in [format!("[{address}]:8080"), format!("[{service}]"), NAME.to_owned(), over_ipv4] {
+        wait_until(&format!("the pod on host-1 reaches {to}"), || fetched(&kubectl, &to));
+    }
+}
+
 const ALL_PODS: &str = "/api/v1/namespaces/default/pods";
 /// Pods that are made in each state of the cluster.
 const PODS_AT_A_TIME: usize = 10;

@@ -107,6 +107,13 @@ impl Host {
         self.space.ip(&format!("route replace default via {gateway}"));
     }
 
+    /// The host has fd00:203::LAST/64 too, with the last number of its IPv4 address. Gives that address.
+    pub fn give_ipv6(&self) -> String {
+        let address = format!("fd00:203::{}", self.address.octets()[3]);
+        self.space.ip(&format!("addr add {address}/64 dev eth0 nodad"));
+        address
+    }
+
     /// An environment variable of `kactor up`, from its next start on.
     pub fn set(&mut self, name: &str, value: &str) {
         self.variables.push((name.to_owned(), value.to_owned()));
