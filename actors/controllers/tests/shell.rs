@@ -560,6 +560,27 @@ fn a_pod_ends_when_its_device_is_tainted() {
     });
 }
 
+/// As in Kubernetes, where no controller knows of it: drivers name the Node as their slices' owner.
+#[test]
+fn resource_slices_go_with_the_node_that_owns_them() {
+    block_on(async |world| {
+        world.start_all();
+        for name in ["gone", "stays"] {
+            let node = json!({"metadata": {"name": name}});
+            let node = world.ask(Operation::Create, "nodes", Some(node)).await.unwrap();
+            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name,
+                "uid": node["metadata"]["uid"], "controller": true});
+            let slice = json!({"metadata": {"name": name, "ownerReferences": [owner]},
+                "spec": {"driver": "x.io", "nodeName": name,
+                    "pool": {"name": name, "generation": 1, "resourceSliceCount": 1}}});
+            world.create("resourceslices", slice).await;
+        }
+        world.ask(Operation::Delete, "nodes//gone", None).await.unwrap();
+        let left = world.until("resourceslices", |it| items(it).len() == 1).await;
+        assert_eq!(left["items"][0]["metadata"]["name"], "stays");
+    });
+}
+
 /// Made by openssl for `/O=system:nodes/CN=system:node:n1`.
 const REQUEST: &str = "-----BEGIN CERTIFICATE REQUEST-----
 MIGvMGMCAQAwMDEVMBMGA1UECgwMc3lzdGVtOm5vZGVzMRcwFQYDVQQDDA5zeXN0
