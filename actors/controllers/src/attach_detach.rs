@@ -32,47 +32,11 @@ impl Controller for AttachDetach {
 
     /// The keys are those of volumes, and of nodes, which need not exist any more.
     fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let (mut nodes, mut volumes) = (BTreeSet::new(), Vec::new());
-        for side in changed.sides() {
-            match side {
-                Object::Node(node) => {
-                    nodes.insert(node.name().to_owned());
-                    if changed.before.is_none() {
-                        let pods = view.pods().on_node(node.name());
-                        volumes.extend(pods.flat_map(|it| volumes_of(view, it)));
-                    }
-                }
-                Object::Pod(pod) if !pod.spec.claims.is_empty() => {
-                    nodes.extend(pod.node.as_deref().map(str::to_owned));
-                    volumes.extend(volumes_of(view, pod));
-                }
-                Object::PersistentVolumeClaim(claim) => {
-                    nodes.extend(nodes_of(view, claim.meta.namespace(), claim.meta.name()));
-                    volumes.extend(bound_to(view, claim.meta.namespace(), claim.meta.name()));
-                }
-                Object::PersistentVolume(volume) => {
-                    nodes.extend(nodes_with(view, volume));
-                    volumes.extend(named(view, volume.name()));
-                }
-                Object::VolumeAttachment(it) => {
-                    nodes.insert(it.node.clone());
-                    // Others may have waited for it to go: on other nodes, or for its name, with the same handle.
-                    volumes.extend(volume_of(view, it));
-                    if changed.after.is_none() {
-                        let pods = view.pods().on_node(&it.node);
-                        volumes.extend(pods.flat_map(|it| volumes_of(view, it)));
-                    }
-                }
-                Object::StorageDriver(_) => {
-                    nodes.extend(view.nodes().iter().map(|it| it.name().to_owned()));
-                    volumes.extend(view.persistent_volumes().iter().map(|it| &**it));
-                }
-                _ => {}
-            }
-        }
-        let volumes = volumes.into_iter().filter(|it| it.driven.is_some());
-        let nodes = nodes.iter().filter_map(|it| node_key(it));
-        nodes.chain(volumes.map(|it| it.meta.key.clone())).collect()
+        let nodes: BTreeSet<String> =
+            changed.sides().flat_map(|it| nodes_woken(view, it)).collect();
+        let volumes = changed.sides().flat_map(|it| volumes_woken(view, changed, it));
+        let volumes = volumes.filter(|it| it.driven.is_some()).map(|it| it.meta.key.clone());
+        nodes.iter().filter_map(|it| node_key(it)).chain(volumes).collect()
     }
 
     fn reconcile(&self, pass: &Pass<'_>, since: &mut Self::Memory) -> Plan {
@@ -114,6 +78,58 @@ impl Controller for AttachDetach {
         }
         plan
     }
+}
+
+/// The nodes whose attachments depend on the object.
+fn nodes_woken(view: &ClusterView, object: &Object) -> Vec<String> {
+    let mut nodes = Vec::new();
+    match object {
+        Object::Node(node) => nodes.push(node.name().to_owned()),
+        Object::Pod(pod) if !pod.spec.claims.is_empty() => {
+            nodes.extend(pod.node.as_deref().map(str::to_owned));
+        }
+        Object::PersistentVolumeClaim(claim) => {
+            nodes.extend(nodes_of(view, claim.meta.namespace(), claim.meta.name()));
+        }
+        Object::PersistentVolume(volume) => nodes.extend(nodes_with(view, volume)),
+        Object::VolumeAttachment(it) => nodes.push(it.node.clone()),
+        Object::StorageDriver(_) => {
+            nodes.extend(view.nodes().iter().map(|it| it.name().to_owned()))
+        }
+        _ => {}
+    }
+    nodes
+}
+
+/// The volumes that may have to be attached now that the object, one side of the change, is as it is.
+fn volumes_woken<'a>(
+    view: &'a ClusterView,
+    changed: &Changed,
+    object: &'a Object,
+) -> Vec<&'a PersistentVolume> {
+    let on_node =
+        |node: &'a str| view.pods().on_node(node).flat_map(move |it| volumes_of(view, it));
+    let mut volumes = Vec::new();
+    match object {
+        Object::Node(node) if changed.before.is_none() => volumes.extend(on_node(node.name())),
+        Object::Pod(pod) => volumes.extend(volumes_of(view, pod)),
+        Object::PersistentVolumeClaim(claim) => {
+            volumes.extend(bound_to(view, claim.meta.namespace(), claim.meta.name()));
+        }
+        Object::PersistentVolume(volume) => volumes.extend(named(view, volume.name())),
+        Object::VolumeAttachment(it) => {
+            // Others may have waited for it to go: on other nodes, or for its name, with the same handle.
+            volumes.extend(volume_of(view, it));
+            if changed.after.is_none() {
+                volumes.extend(on_node(&it.node));
+            }
+        }
+        Object::StorageDriver(_) => {
+            volumes.extend(view.persistent_volumes().iter().map(|it| &**it))
+        }
+        _ => {}
+    }
+    volumes
 }
 
 fn node_key(name: &str) -> Option<Key> {
