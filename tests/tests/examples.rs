@@ -94,6 +94,54 @@ fn rows_outlive_a_rolling_update_and_the_kill_of_their_server_and_are_saved_by_n
 }
 
 #[test]
+fn rows_outlive_the_loss_of_their_node_and_no_second_server_begins_meanwhile() {
+    let (Some(program), true) = (programs().pop(), postgresql::is_available()) else {
+        return skip("this needs kubectl and the packages postgresql and busybox-static");
+    };
+    let Some(mut hosts) = Hosts::new(2) else { return };
+    hosts.host(0).run_on("none");
+    hosts.host(0).start();
+    hosts.host(1).run_on("embedded");
+    hosts.join(1, "worker");
+    let worker = &hosts.all()[1];
+    import(|it| worker.kactor(it), &postgresql::tarball_of(worker.folder(), POSTGRES));
+    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
+    kubectl.ok(&["create", "secret", "generic", "postgresql", "--from-literal=password=swordfish"]);
+    kubectl.ok(&["apply", "-f", &example("postgresql.yaml")]);
+    kubectl.ok(&["rollout", "status", "statefulset/postgresql", "--timeout=100s"]);
+    change(&kubectl, "create table fruit (name text); insert into fruit values ('pear')");
+
+    // The node is silent and its server runs on: the pod that is to go stays, and the set makes no other.
+    let first = kubectl.field("pod/postgresql-0", ".metadata.uid");
+    let uids = ["get", "pods", "-o", "jsonpath={.items[*].metadata.uid}"];
+    hosts.host(1).kill();
+    kubectl.ok(&["delete", "pod", "postgresql-0", "--wait=false"]);
+    // A pass of the set's controller that came after the deletion says so by its generation.
+    kubectl.ok(&[
+        "patch",
+        "statefulset/postgresql",
+        "-p",
+        r#"{"spec":{"revisionHistoryLimit":5}}"#,
+    ]);
+    let seen = ["get", "statefulset/postgresql", "-o", "jsonpath={.status.observedGeneration}"];
+    kubectl.until(&seen, |it| it == "2");
+    assert_eq!(kubectl.ok(&uids), first);
+    hosts.host(1).start();
+    kubectl.until(&uids, |it| !it.is_empty() && !it.contains(&first));
+    rows(&kubectl, "pear");
+    let said = kubectl.until(&["logs", "postgresql-0"], |it| it.contains("ready to accept"));
+    assert!(said.contains("database system was shut down at"), "the first had ended: {said}");
+
+    // The node loses its power: nothing of it runs on, and its disk stays.
+    change(&kubectl, "insert into fruit values ('plum')");
+    hosts.host(1).kill();
+    let off = hosts.all()[1].kactor(&["down", "--purge", "--keep-data"]);
+    assert!(off.is_ok(), "{}", off.both());
+    hosts.host(1).start();
+    rows(&kubectl, "pear plum");
+}
+
+#[test]
 fn a_web_service_has_more_pods_under_load() {
     let Some((cluster, kubectl)) = cluster() else { return };
     import(|it| cluster.kactor(it), &busybox::tarball_of(cluster.folder(), BUSYBOX));
