@@ -152,6 +152,11 @@ impl DataDir {
         self.root.join("kubelet")
     }
 
+    /// Says where plugins meet the node, when that is not the usual folder.
+    pub fn kubelet_folder(&self) -> PathBuf {
+        self.root.join("kubelet-dir.json")
+    }
+
     /// The port of the kubelet's API, when it is not the usual one.
     pub fn kubelet_port(&self) -> PathBuf {
         self.root.join("kubelet.port")

@@ -75,6 +75,8 @@ const OURS: &[&str] = &[
     "kubeconfigs.json",
     "admin.kubeconfig",
     "kubelet.port",
+    "kubelet-dir.json",
+    "kubelet-dir.new",
     "hosts.json",
     "hosts.new",
     "host",

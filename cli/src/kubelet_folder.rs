@@ -2,7 +2,13 @@
 
 use std::fs;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::DataDir;
+use crate::stored_file;
 
 /// Where plugins look for a kubelet.
 pub const USUAL: &str = "/var/lib/kubelet";
@@ -10,6 +16,27 @@ pub const USUAL: &str = "/var/lib/kubelet";
 const FOLDERS: [&str; 5] =
     ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 const SOCKETS: [&str; 2] = ["device-plugins/kubelet.sock", "pod-resources/kubelet.sock"];
+
+/// Where a node was told to be with `--kubelet-dir`: `down` has no such flag. Without a note it is the usual folder.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Note {
+    folder: PathBuf,
+}
+
+/// Notes the folder for a purge. It is an absolute path.
+pub fn note(dir: &DataDir, folder: &Path) -> anyhow::Result<()> {
+    if noted(dir)? == folder {
+        return Ok(());
+    }
+    let note = Note { folder: folder.to_owned() };
+    stored_file::write(&dir.kubelet_folder(), &note).context("noting --kubelet-dir")
+}
+
+/// The folder of this data directory's node at its last start.
+pub fn noted(dir: &DataDir) -> anyhow::Result<PathBuf> {
+    let note: Option<Note> = stored_file::read(&dir.kubelet_folder(), "remove it")?;
+    Ok(note.map_or_else(|| USUAL.into(), |it| it.folder))
+}
 
 /// Removes it if it holds only what a node made, and no node listens there.
 pub fn remove_unused(root: &Path) {
@@ -39,6 +66,19 @@ mod tests {
     use super::*;
 
     const SOCKET: &str = SOCKETS[0];
+
+    #[test]
+    fn a_purge_looks_where_the_node_was_last() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        assert_eq!(noted(&dir).unwrap(), Path::new(USUAL));
+        for folder in ["/srv/kubelet", USUAL].map(Path::new) {
+            note(&dir, folder).unwrap();
+            assert_eq!(noted(&dir).unwrap(), folder);
+        }
+        let first = Note { folder: "/srv/kubelet".into() };
+        stored_file::tests::check_first_format(r#"{"folder":"/srv/kubelet"}"#, &first);
+    }
 
     #[test]
     fn it_stays_while_a_node_listens_or_others_have_files_in_it() {

@@ -171,6 +171,7 @@ fn around(
     let volumes = HostVolumes::new(env.clone(), folders.own.kubelet());
     let volumes = volumes.with_drivers(folders.drivers).context("taking up storage drivers")?;
     let sockets = std::path::absolute(folders.drivers)?;
+    kubelet_folder::note(folders.own, &sockets)?;
     let devices = Devices::start(env, &sockets, &folders.own.kubelet(), Times::default());
     let devices = devices.context("taking up who has which devices")?;
     Ok(NodeParts {
@@ -227,7 +228,10 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
             let _ = std::fs::remove_dir(shared); // Stays while another instance has a folder in it.
         }
         unmount_driven(&dir.kubelet()).context("unmounting what storage drivers mounted")?;
-        kubelet_folder::remove_unused(Path::new(kubelet_folder::USUAL));
+        // A note that can't be read is no reason to leave all the rest.
+        if let Ok(folder) = kubelet_folder::noted(dir) {
+            kubelet_folder::remove_unused(&folder);
+        }
         // Of volumes that outlived their pods: what is mounted there is not ours to remove.
         unmount_inside(dir.root())
             .with_context(|| format!("unmounting below {}", dir.root().display()))?;
