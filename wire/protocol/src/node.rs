@@ -23,6 +23,8 @@ pub const FOLDER_NODE_LABEL: &str = "kactor.dev/node";
 pub const FOLDERS_ANNOTATION: &str = "kactor.dev/folders";
 /// A Service of type LoadBalancer says by it which node answers for its address.
 pub const ANNOUNCED_BY_ANNOTATION: &str = "kactor.dev/announced-by";
+/// The Service `kube-dns` says by it where nodes ask for names that are not the cluster's.
+pub const NAMESERVERS_ANNOTATION: &str = "kactor.dev/nameservers";
 /// Most changes in one `ObjectsChanged`, so that a frame stays small whatever the cluster's size.
 pub const CHANGES_PER_BATCH_MAX: usize = 64;
 /// Most nodes in one `Pulses`.

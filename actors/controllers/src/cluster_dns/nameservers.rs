@@ -17,7 +17,7 @@ use crate::plan::{Plan, Severity, Verb};
 use crate::question::Question;
 
 /// JSON: addresses with ports by domain, `.` for all others. `node/network/src/dns/forwarders.rs` reads it.
-pub(super) const ANNOTATION: &str = "kactor.dev/nameservers";
+pub(super) const ANNOTATION: &str = kactor_protocol::node::NAMESERVERS_ANNOTATION;
 const UPSTREAMS_MAX: usize = 3;
 const STUB_SERVERS_MAX: usize = 8;
 /// So that all fit into an annotation.

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use hickory_proto::rr::Name;
 
 /// Of the Service `kube-system/kube-dns`.
-pub const ANNOTATION: &str = "kactor.dev/nameservers";
+pub const ANNOTATION: &str = kactor_protocol::node::NAMESERVERS_ANNOTATION;
 
 /// Nameservers by domain, the longest domains first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
