@@ -74,6 +74,7 @@ impl World {
     fn start_all(&self) {
         let config = ControllersConfig {
             pod_cidr: kactor_controllers::node_ipam::CidrRange::parse("10.244.0.0/16"),
+            pod_cidr6: None,
             node_prefix: 24,
             root_ca: "PEM".into(),
             liveness: None,
@@ -556,6 +557,27 @@ fn a_pod_ends_when_its_device_is_tainted() {
         world.until("events/default", |it| items(it).iter().any(is_told)).await;
         let pod = world.until("pods/default/p", Result::is_ok).await;
         assert!(pod["metadata"]["deletionTimestamp"].is_string(), "{pod}");
+    });
+}
+
+/// As in Kubernetes, where no controller knows of it: drivers name the Node as their slices' owner.
+#[test]
+fn resource_slices_go_with_the_node_that_owns_them() {
+    block_on(async |world| {
+        world.start_all();
+        for name in ["gone", "stays"] {
+            let node = json!({"metadata": {"name": name}});
+            let node = world.ask(Operation::Create, "nodes", Some(node)).await.unwrap();
+            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name,
+                "uid": node["metadata"]["uid"], "controller": true});
+            let slice = json!({"metadata": {"name": name, "ownerReferences": [owner]},
+                "spec": {"driver": "x.io", "nodeName": name,
+                    "pool": {"name": name, "generation": 1, "resourceSliceCount": 1}}});
+            world.create("resourceslices", slice).await;
+        }
+        world.ask(Operation::Delete, "nodes//gone", None).await.unwrap();
+        let left = world.until("resourceslices", |it| items(it).len() == 1).await;
+        assert_eq!(left["items"][0]["metadata"]["name"], "stays");
     });
 }
 
