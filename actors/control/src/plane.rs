@@ -31,6 +31,8 @@ use crate::served::{ServedAt, keep_published};
 #[derive(Clone)]
 pub struct Settings {
     pub pod_cidr: CidrRange,
+    /// Pods' IPv6 addresses, in a dual-stack cluster.
+    pub pod_cidr6: Option<CidrRange>,
     /// PEM of the certificates that sign the API's own.
     pub root_ca: String,
     pub cluster_dns: ClusterDns,
@@ -68,6 +70,7 @@ impl ControlPlane {
         system.env().spawn(Lane::Control, figures);
         let config = ControllersConfig {
             pod_cidr: Some(self.settings.pod_cidr),
+            pod_cidr6: self.settings.pod_cidr6,
             node_prefix: NODE_PREFIX,
             root_ca: self.settings.root_ca.clone(),
             liveness: Some(Arc::new(Heard { pulses: pulses.clone(), env: system.env().clone() })),

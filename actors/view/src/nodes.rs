@@ -52,6 +52,8 @@ pub struct Node {
     pub is_unschedulable: bool,
     pub taints: Vec<Taint>,
     pub pod_cidr: Option<String>,
+    /// The second of `podCIDRs`, in a dual-stack cluster.
+    pub pod_cidr6: Option<String>,
     /// What other hosts reach it by (`InternalIP`).
     pub addresses: Vec<String>,
     pub allocatable: Resources,
@@ -74,6 +76,7 @@ impl Node {
             is_unschedulable: json::is_true(body, "/spec/unschedulable"),
             taints: json::list(body, "/spec/taints").iter().filter_map(taint).collect(),
             pod_cidr: json::opt_text(body, "/spec/podCIDR").map(str::to_owned),
+            pod_cidr6: json::texts(body, "/spec/podCIDRs").into_iter().nth(1),
             addresses: json::list(body, "/status/addresses")
                 .iter()
                 .filter(|it| json::text(it, "/type") == "InternalIP")

@@ -622,6 +622,7 @@ fn settings(api: &Api, before_pass: Option<BeforePass>) -> Settings {
     let range: &ServiceRange = &api.config().service_range;
     Settings {
         pod_cidr: CidrRange::parse(PODS).expect("the range is a constant"),
+        pod_cidr6: None,
         root_ca: ROOT_CA.to_owned(),
         cluster_dns: ClusterDns { address: range.dns() },
         before_pass,

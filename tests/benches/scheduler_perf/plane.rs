@@ -67,6 +67,7 @@ impl Plane {
             served,
             settings: Settings {
                 pod_cidr: CidrRange::parse(PODS).expect("the range is a constant"),
+                pod_cidr6: None,
                 root_ca: "bench".to_owned(),
                 cluster_dns: ClusterDns { address: api.config().service_range.dns() },
                 before_pass: None,
