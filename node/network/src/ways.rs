@@ -1,12 +1,12 @@
 //! How the pods of other nodes are reached from this host: a route where both hosts stand on one link, VXLAN where
-//! routers lie between.
+//! routers lie between. IPv6 always takes the tunnel, which runs over IPv4: hosts need no address of that family.
 //!
 //! Pure; `links::remote` makes the kernel so. What a peer's end of the tunnel is called follows from its pod network
 //! alone (`Peer::hop`, `Peer::hardware`), so hosts agree without telling each other. A node that says nothing usable
 //! is left out, never guessed. Shape: flannel's host-gw and vxlan backends, chosen per peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::cidr::{Cidr, Family, ipv4};
 use crate::view::View;
@@ -16,6 +16,8 @@ const TUNNEL_OVERHEAD_BYTES: u32 = 50;
 const MTU_DEFAULT: u32 = 1500;
 /// The least that every IPv4 host takes.
 const MTU_MIN: u32 = 576;
+/// A narrower link has no IPv6; the outer packets are cut instead.
+const MTU_IPV6_MIN: u32 = 1280;
 /// Most reasons kept for people.
 const REASONS_MAX: usize = 8;
 
@@ -34,6 +36,8 @@ pub struct Place<'a> {
     pub node_name: &'a str,
     pub pod_cidr: Cidr,
     pub service_cidr: Cidr,
+    /// The same two of IPv6, where pods have it.
+    pub ipv6: Option<[Cidr; 2]>,
     pub host: &'a [HostAddress],
 }
 
@@ -67,6 +71,14 @@ impl Peer {
     pub fn hardware(&self) -> [u8; 6] {
         tunnel_hardware(self.hop)
     }
+
+    /// The far end's name in routes of a family. That of IPv6 is link-local, which any link may have as a next hop.
+    pub fn hop_of(&self, family: Family) -> IpAddr {
+        match family {
+            Family::V4 => self.hop.into(),
+            Family::V6 => Ipv6Addr::from(0xfe80 << 112 | u128::from(self.hop.to_bits())).into(),
+        }
+    }
 }
 
 /// The address that the tunnel's device has on the host whose pod network begins there.
@@ -77,37 +89,15 @@ pub fn tunnel_hardware(hop: Ipv4Addr) -> [u8; 6] {
 
 /// The ways for what is known now.
 pub fn plan(place: &Place<'_>, view: &View) -> Ways {
-    let mut out = Ways { tunnel_mtu: tunnel_mtu(place, view), ..Ways::default() };
-    let mut taken: BTreeSet<Cidr> = [place.pod_cidr, place.service_cidr].into();
-    for (name, node) in view.node_networks() {
-        let first = node.pod_cidrs.first().and_then(|it| ipv4(it.network()));
-        let Some(first) = first.filter(|_| name != place.node_name) else {
-            continue;
-        };
-        let usable =
-            node.addresses.iter().copied().filter_map(ipv4).filter(|it| is_usable(*it, place));
-        let usable: Vec<Ipv4Addr> = usable.collect();
-        // Several nodes of one machine: their bridges stand on this host, and the kernel knows the way.
-        if usable.iter().any(|it| place.host.iter().any(|own| own.address == *it)) {
-            continue;
-        }
-        let Some(way) = way_to(place, &usable, first) else {
-            out.leave_out(format!("node {name} has no address that could be used"));
-            continue;
-        };
-        for cidr in node.pod_cidrs.iter().filter(|it| it.family() == Family::V4) {
-            if let Some(other) = taken.iter().find(|it| it.overlaps(*cidr)) {
-                out.leave_out(format!("pods {cidr} of node {name} overlap {other}"));
-                continue;
-            }
-            if usable.iter().any(|it| cidr.contains(*it)) {
-                out.leave_out(format!("node {name} stands inside its own pods' network {cidr}"));
-                continue;
-            }
-            taken.insert(*cidr);
-            match way {
-                Way::Direct(it) => drop(out.direct.insert(*cidr, it)),
-                Way::Tunnelled(it) => drop(out.tunnelled.insert(*cidr, it)),
+    let least = if place.ipv6.is_some() { MTU_IPV6_MIN } else { MTU_MIN };
+    let tunnel_mtu = link_mtu(place, view).saturating_sub(TUNNEL_OVERHEAD_BYTES).max(least);
+    let (others, left_out) = others(place, view);
+    let mut out = Ways { tunnel_mtu, left_out, ..Ways::default() };
+    for Other { host, link, hop, networks } in others {
+        for cidr in networks {
+            match link.filter(|_| cidr.family() == Family::V4) {
+                Some(link) => drop(out.direct.insert(cidr, Direct { via: host, link })),
+                None => drop(out.tunnelled.insert(cidr, Peer { host, hop })),
             }
         }
     }
@@ -115,12 +105,6 @@ pub fn plan(place: &Place<'_>, view: &View) -> Ways {
 }
 
 impl Ways {
-    fn leave_out(&mut self, why: String) {
-        if self.left_out.len() < REASONS_MAX {
-            self.left_out.push(why);
-        }
-    }
-
     pub fn is_empty(&self) -> bool {
         self.direct.is_empty() && self.tunnelled.is_empty()
     }
@@ -131,19 +115,62 @@ impl Ways {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Way {
-    Direct(Direct),
-    Tunnelled(Peer),
+/// A node of another host.
+struct Other {
+    host: Ipv4Addr,
+    /// The link of this host that `host` is on.
+    link: Option<u32>,
+    hop: Ipv4Addr,
+    /// Of its pods; they overlap no others.
+    networks: Vec<Cidr>,
 }
 
-/// A shared link if any of the peer's addresses is on one, else the tunnel to the first.
-fn way_to(place: &Place<'_>, usable: &[Ipv4Addr], hop: Ipv4Addr) -> Option<Way> {
+/// The nodes that need a way, and some reasons why others get none.
+fn others(place: &Place<'_>, view: &View) -> (Vec<Other>, Vec<String>) {
+    let (mut out, mut left_out) = (Vec::new(), Vec::new());
+    let own = [place.pod_cidr, place.service_cidr].into_iter();
+    let mut taken: BTreeSet<Cidr> = own.chain(place.ipv6.into_iter().flatten()).collect();
+    for (name, node) in view.node_networks() {
+        let first = node.pod_cidrs.first().and_then(|it| ipv4(it.network()));
+        let Some(hop) = first.filter(|_| name != place.node_name) else {
+            continue;
+        };
+        let usable =
+            node.addresses.iter().copied().filter_map(ipv4).filter(|it| is_usable(*it, place));
+        let usable: Vec<Ipv4Addr> = usable.collect();
+        // Several nodes of one machine: their bridges stand on this host, and the kernel knows the way.
+        if usable.iter().any(|it| place.host.iter().any(|own| own.address == *it)) {
+            continue;
+        }
+        let Some((host, link)) = nearest(place, &usable) else {
+            left_out.push(format!("node {name} has no address that could be used"));
+            continue;
+        };
+        let mut networks = Vec::new();
+        let is_served = |it: &&Cidr| it.family() == Family::V4 || place.ipv6.is_some();
+        for cidr in node.pod_cidrs.iter().filter(is_served) {
+            if let Some(other) = taken.iter().find(|it| it.overlaps(*cidr)) {
+                left_out.push(format!("pods {cidr} of node {name} overlap {other}"));
+            } else if usable.iter().any(|it| cidr.contains(*it)) {
+                left_out.push(format!("node {name} stands inside its own pods' network {cidr}"));
+            } else {
+                taken.insert(*cidr);
+                networks.push(*cidr);
+            }
+        }
+        out.push(Other { host, link, hop, networks });
+    }
+    left_out.truncate(REASONS_MAX);
+    (out, left_out)
+}
+
+/// An address on a shared link if the peer has one, with that link; else its first.
+fn nearest(place: &Place<'_>, usable: &[Ipv4Addr]) -> Option<(Ipv4Addr, Option<u32>)> {
     let shared = usable.iter().find_map(|via| {
         let on = place.host.iter().find(|it| network(it).is_some_and(|it| it.contains(*via)))?;
-        Some(Way::Direct(Direct { via: *via, link: on.link }))
+        Some((*via, Some(on.link)))
     });
-    shared.or_else(|| usable.first().map(|host| Way::Tunnelled(Peer { host: *host, hop })))
+    shared.or_else(|| usable.first().map(|host| (*host, None)))
 }
 
 /// The network of a link, if others can be on it.
@@ -161,14 +188,13 @@ fn is_usable(address: Ipv4Addr, place: &Place<'_>) -> bool {
         || place.service_cidr.contains(address))
 }
 
-/// What fits through the tunnel: by the link that this node is known by, else the narrowest.
-fn tunnel_mtu(place: &Place<'_>, view: &View) -> u32 {
+/// Of the link that this node is known by, else of the narrowest.
+fn link_mtu(place: &Place<'_>, view: &View) -> u32 {
     let known = view.node_networks().find(|it| it.0 == place.node_name);
     let known = known.map(|it| it.1.addresses.as_slice()).unwrap_or_default();
     let named =
         place.host.iter().filter(|it| known.contains(&it.address.into())).map(|it| it.mtu).min();
-    let mtu = named.or_else(|| place.host.iter().map(|it| it.mtu).min()).unwrap_or(MTU_DEFAULT);
-    mtu.saturating_sub(TUNNEL_OVERHEAD_BYTES).max(MTU_MIN)
+    named.or_else(|| place.host.iter().map(|it| it.mtu).min()).unwrap_or(MTU_DEFAULT)
 }
 
 #[cfg(test)]

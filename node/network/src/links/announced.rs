@@ -1,50 +1,50 @@
 //! Load balancers' addresses on the host's own links, and the word to its neighbours that they are here.
 //!
 //! Such an address is added, as one alone, to the link whose network it lies in: the kernel then answers who asks for it. It carries the
-//! instance's label, by which a later run finds it. Neighbours remember who had it before, and the kernel tells them
-//! nothing of a new address (`arp_notify` is for links), so a gratuitous ARP request goes out by a packet socket.
+//! instance's label, by which a later run finds it; IPv6 has no labels, so there it is the instance's metric. Neighbours remember who
+//! had it before, and the kernel tells them nothing of a new address (`arp_notify` is for links), so a gratuitous ARP request or an
+//! unsolicited advertisement goes out by a packet socket.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
 use nix::sys::socket::{
     AddressFamily as SocketFamily, MsgFlags, SockFlag, SockProtocol, SockType, sendto, socket,
 };
 
 use super::LinkError;
-use super::remote::host_addresses;
-use super::route::Route;
-use crate::cidr::Cidr;
+use super::remote::addresses_on_links;
+use super::route::{Route, address_family};
+use crate::cidr::{Cidr, Family};
 use crate::names::Names;
 
 /// A link's index, and an address on it.
-pub type Announced = (u32, Ipv4Addr);
+pub type Announced = (u32, IpAddr);
 
 /// Makes the host have these addresses and no others of the instance; returns those that it had not. What lies in no network
 /// of the host is left out: neighbours would not ask for it.
-pub fn hold(names: &Names, wanted: &BTreeSet<Ipv4Addr>) -> Result<Vec<Announced>, LinkError> {
-    let host = host_addresses(names)?;
+pub fn hold(names: &Names, wanted: &BTreeSet<IpAddr>) -> Result<Vec<Announced>, LinkError> {
     let mut route = Route::open()?;
-    let label = names.address_label();
-    for (link, address) in route.labelled(&label)? {
-        if !wanted.contains(&address) {
-            route.remove_labelled(&label, (link, address))?;
+    let mut host = addresses_on_links(&mut route, names, Family::V4)?;
+    host.extend(addresses_on_links(&mut route, names, Family::V6)?);
+    for found in route.labelled(names)? {
+        if !wanted.contains(&found.1) {
+            route.remove_labelled(names, found)?;
         }
     }
     let mut taken = Vec::new();
-    for address in wanted.iter().filter(|it| host.iter().all(|own| own.address != **it)) {
-        let near = host.iter().filter(|it| {
-            let network = Cidr::new(it.address, it.prefix_len);
-            it.prefix_len < 32 && network.is_some_and(|it| it.contains(*address))
+    for address in wanted.iter().filter(|it| host.iter().all(|(_, own, _)| own != *it)) {
+        let near = host.iter().filter(|(_, own, prefix_len)| {
+            Cidr::new(*own, *prefix_len).is_some_and(|it| it.contains(*address))
         });
-        if let Some(nearest) = near.max_by_key(|it| it.prefix_len) {
-            route.add_labelled(&label, (nearest.link, *address))?;
-            taken.push((nearest.link, *address));
+        if let Some((link, ..)) = near.max_by_key(|(.., prefix_len)| *prefix_len) {
+            route.add_labelled(names, (link.index, *address))?;
+            taken.push((link.index, *address));
         }
     }
     Ok(taken)
@@ -52,9 +52,8 @@ pub fn hold(names: &Names, wanted: &BTreeSet<Ipv4Addr>) -> Result<Vec<Announced>
 
 /// Removes every address that the instance added.
 pub(super) fn forget(names: &Names, route: &mut Route) -> Result<(), LinkError> {
-    let label = names.address_label();
-    for found in route.labelled(&label)? {
-        route.remove_labelled(&label, found)?;
+    for found in route.labelled(names)? {
+        route.remove_labelled(names, found)?;
     }
     Ok(())
 }
@@ -72,7 +71,10 @@ pub fn tell((link, address): Announced) -> Result<(), LinkError> {
     let protocol = None::<SockProtocol>; // It only sends.
     let socket = socket(SocketFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)
         .map_err(|it| refused(it.into()))?;
-    let frame = gratuitous(hardware, address);
+    let frame = match address {
+        IpAddr::V4(it) => gratuitous(hardware, it),
+        IpAddr::V6(it) => unsolicited(hardware, it),
+    };
     let sent = sendto(socket.as_raw_fd(), &frame, &place, MsgFlags::empty());
     sent.map(drop).map_err(|it| refused(it.into()))
 }
@@ -87,51 +89,86 @@ fn gratuitous(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
     [&TO_ALL[..], &hardware, &ARP, &REQUEST, &hardware, &ip, &[0; 6], &ip].concat()
 }
 
-fn message(label: &str, (link, address): Announced) -> AddressMessage {
+/// An Ethernet frame to all nodes, with a neighbour advertisement that overrides what they know (RFC 4861, 4.4 and 7.2.6).
+fn unsolicited(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+    const TO_ALL: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+    const ALL_NODES: [u8; 16] = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
+    const IPV6: [u8; 2] = [0x86, 0xdd];
+    const ICMP: u8 = 58;
+    const LEN: u8 = 32;
+    /// The version, the length, and the hop limit that shows that no router was passed.
+    const HEADER: [u8; 8] = [0x60, 0, 0, 0, 0, LEN, ICMP, 255];
+    /// An advertisement, room for its checksum, and the flag "override".
+    const ADVERTISEMENT: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
+    const TARGET_HARDWARE: [u8; 2] = [2, 1];
+    let ip = address.octets();
+    let mut message = [&ADVERTISEMENT[..], &ip, &TARGET_HARDWARE, &hardware].concat();
+    let summed = [&ip[..], &ALL_NODES, &[0, LEN, 0, ICMP], &message].concat();
+    let words = summed.chunks(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
+    let sum = words.fold(0_u16, |sum, word| {
+        let (sum, is_carried) = sum.overflowing_add(word);
+        sum + u16::from(is_carried)
+    });
+    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+    [&TO_ALL[..], &hardware, &IPV6, &HEADER, &ip, &ALL_NODES, &message].concat()
+}
+
+/// What an address of the instance is known by.
+fn label(names: &Names, family: Family) -> AddressAttribute {
+    match family {
+        Family::V4 => AddressAttribute::Label(names.address_label()),
+        Family::V6 => AddressAttribute::RoutePriority(names.route_metric),
+    }
+}
+
+fn message(names: &Names, (link, address): Announced) -> AddressMessage {
+    let family = Family::of(address);
     let mut message = AddressMessage::default();
-    message.header.family = AddressFamily::Inet;
+    message.header.family = address_family(family);
     message.header.index = link;
-    message.header.prefix_len = 32;
-    let ip = IpAddr::V4(address);
+    message.header.prefix_len = family.bits();
     message.attributes = vec![
-        AddressAttribute::Local(ip),
-        AddressAttribute::Address(ip),
-        AddressAttribute::Label(label.to_owned()),
+        AddressAttribute::Local(address),
+        AddressAttribute::Address(address),
+        label(names, family),
     ];
+    if family == Family::V6 {
+        // Valid for ever and never preferred: else the host's own programs would speak from an address that may move.
+        let mut lifetimes = CacheInfo::default();
+        lifetimes.ifa_valid = u32::MAX;
+        // The node that had it may not have let go yet, and one that is found doubled would never serve.
+        let flags = AddressFlags::Nodad | AddressFlags::Noprefixroute;
+        let more = [AddressAttribute::CacheInfo(lifetimes), AddressAttribute::Flags(flags)];
+        message.attributes.extend(more);
+    }
     message
 }
 
 impl Route {
-    fn labelled(&mut self, label: &str) -> Result<Vec<Announced>, LinkError> {
-        let mut request = AddressMessage::default();
-        request.header.family = AddressFamily::Inet;
-        let request = RouteNetlinkMessage::GetAddress(request);
+    fn labelled(&mut self, names: &Names) -> Result<Vec<Announced>, LinkError> {
+        let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let answers = self.ask(request, NLM_F_DUMP, "listing addresses".to_owned())?;
         let found = answers.into_iter().filter_map(|it| {
             let RouteNetlinkMessage::NewAddress(found) = it else { return None };
-            let has_label =
-                |it: &AddressAttribute| matches!(it, AddressAttribute::Label(it) if it == label);
-            if !found.attributes.iter().any(has_label) {
-                return None;
-            }
             let address = found.attributes.iter().find_map(|it| match it {
-                AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
+                AddressAttribute::Address(address) => Some(*address),
                 _ => None,
             })?;
-            Some((found.header.index, address))
+            let is_ours = found.attributes.contains(&label(names, Family::of(address)));
+            is_ours.then_some((found.header.index, address))
         });
         Ok(found.collect())
     }
 
-    fn add_labelled(&mut self, label: &str, it: Announced) -> Result<(), LinkError> {
-        let what = format!("adding address {}/32 of a load balancer", it.1);
-        let message = RouteNetlinkMessage::NewAddress(message(label, it));
+    fn add_labelled(&mut self, names: &Names, it: Announced) -> Result<(), LinkError> {
+        let what = format!("adding address {} of a load balancer", Cidr::single(it.1));
+        let message = RouteNetlinkMessage::NewAddress(message(names, it));
         self.ask(message, NLM_F_CREATE | NLM_F_REPLACE, what).map(drop)
     }
 
-    fn remove_labelled(&mut self, label: &str, it: Announced) -> Result<(), LinkError> {
-        let what = format!("removing address {}/32 of a load balancer", it.1);
-        match self.ask(RouteNetlinkMessage::DelAddress(message(label, it)), 0, what) {
+    fn remove_labelled(&mut self, names: &Names, it: Announced) -> Result<(), LinkError> {
+        let what = format!("removing address {} of a load balancer", Cidr::single(it.1));
+        match self.ask(RouteNetlinkMessage::DelAddress(message(names, it)), 0, what) {
             // Somebody else took it away in between, or its link.
             Err(LinkError::Refused { source, .. })
                 if matches!(source.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::ENODEV)) =>
@@ -165,15 +202,16 @@ mod tests {
             let (ours, theirs) = (Names::of("ours"), Names::of("theirs"));
             let mut route = Route::open().unwrap();
             let lo = route.need("lo").unwrap();
+            let both = |last: u8| [format!("192.0.2.{last}"), format!("2001:db8::{last}")];
+            let both = |last| both(last).map(|it| (lo, it.parse::<IpAddr>().unwrap()));
             for (names, last) in [(&ours, 65), (&theirs, 66)] {
-                let at = (lo, Ipv4Addr::new(192, 0, 2, last));
-                route.add_labelled(&names.address_label(), at).unwrap();
-                assert_eq!(route.labelled(&names.address_label()).unwrap(), [at]);
+                both(last).into_iter().for_each(|at| route.add_labelled(names, at).unwrap());
+                assert_eq!(route.labelled(names).unwrap(), both(last));
             }
             assert!(hold(&ours, &BTreeSet::new()).unwrap().is_empty());
-            let left: Vec<u8> =
-                route.addresses().unwrap().iter().map(|it| it.1.octets()[3]).collect();
-            assert!(left.contains(&1) && left.contains(&66) && !left.contains(&65), "{left:?}");
+            assert_eq!(route.labelled(&ours).unwrap(), []);
+            assert_eq!(route.labelled(&theirs).unwrap(), both(66));
+            assert!(route.has_address("lo", Ipv4Addr::new(192, 0, 2, 1)).unwrap());
         });
     }
 }

@@ -6,14 +6,14 @@
 //! for: no packet of a stranger changes them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkInfo};
 
-use super::LinkError;
 use super::far_end::FarEnd;
 use super::route::{Link, Mark, Route, Way, link};
-use crate::cidr::{Cidr, ipv4};
+use super::{LinkError, set};
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::names::Names;
 use crate::ways::{HostAddress, Ways, tunnel_hardware};
 
@@ -27,19 +27,41 @@ pub const TUNNEL_PORT: u16 = 8472;
 pub struct TunnelEnd {
     pub pod_cidr: Cidr,
     pub gateway: Ipv4Addr,
+    pub gateway6: Option<IpAddr>,
     /// 24 bits, the same on all hosts of a cluster.
     pub network_id: u32,
 }
 
-/// This host's addresses, but for the instance's own links and loopback's.
+impl TunnelEnd {
+    fn gateway_of(&self, family: Family) -> Option<IpAddr> {
+        match family {
+            Family::V4 => Some(self.gateway.into()),
+            Family::V6 => self.gateway6,
+        }
+    }
+}
+
+/// This host's addresses of IPv4, but for the instance's own links and loopback's.
 pub fn host_addresses(names: &Names) -> Result<Vec<HostAddress>, LinkError> {
-    let mut route = Route::open()?;
+    let all = addresses_on_links(&mut Route::open()?, names, Family::V4)?.into_iter();
+    let all = all.filter_map(|(link, address, prefix_len)| {
+        Some(HostAddress { link: link.index, address: ipv4(address)?, prefix_len, mtu: link.mtu })
+    });
+    Ok(all.collect())
+}
+
+/// The same of either family, each with its link and the length of its prefix.
+pub(super) fn addresses_on_links(
+    route: &mut Route,
+    names: &Names,
+    family: Family,
+) -> Result<Vec<(Link, IpAddr, u8)>, LinkError> {
     let links: BTreeMap<u32, Link> = route.links()?.into_iter().map(|it| (it.index, it)).collect();
     let mut out = Vec::new();
-    for (index, address, prefix_len) in route.addresses()? {
+    for (index, address, prefix_len) in route.addresses_of(family)? {
         let Some(link) = links.get(&index) else { continue };
         if link.name != "lo" && link.is_up && !names.owns_link(&link.name) {
-            out.push(HostAddress { link: index, address, prefix_len, mtu: link.mtu });
+            out.push((link.clone(), address, prefix_len));
         }
     }
     Ok(out)
@@ -56,8 +78,9 @@ pub fn hold(names: &Names, end: &TunnelEnd, ways: &Ways, is_whole: bool) -> Resu
         let device = set_up_tunnel(&mut route, names, end, ways.tunnel_mtu)?;
         refused.extend(hold_far_ends(&mut route, device, ways, is_whole)?);
         let through = ways.tunnelled.iter().map(|(to, peer)| {
-            let source = Some(end.gateway.into());
-            (device, Way { on_link: true, ..Way::new(*to, Some(peer.hop.into()), source) })
+            let family = to.family();
+            let way = Way::new(*to, Some(peer.hop_of(family)), end.gateway_of(family));
+            (device, Way { on_link: family == Family::V4, ..way })
         });
         wanted.extend(through);
     } else if is_whole {
@@ -125,17 +148,29 @@ fn set_up_tunnel(
                 .ok_or_else(|| LinkError::NoLink { name: names.tunnel.clone() })?
         }
     };
-    if found.mtu != mtu {
-        route.set_mtu(found.index, mtu, &names.tunnel)?;
+    raise(route, &found, end, mtu)?;
+    Ok(found.index)
+}
+
+/// Makes a device ready to carry pods' packets.
+fn raise(route: &mut Route, device: &Link, end: &TunnelEnd, mtu: u32) -> Result<(), LinkError> {
+    let Link { index, name, .. } = device;
+    if device.mtu != mtu {
+        route.set_mtu(*index, mtu, name)?;
     }
-    if !found.is_up {
-        route.up(found.index, &names.tunnel)?;
+    if !device.is_up {
+        route.up(*index, name)?;
+    }
+    if end.gateway6.is_some() {
+        set(&format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "0")?;
     }
     // Masquerading takes the device's own address, and answers find back to this node by it.
-    if !route.has_address(&names.tunnel, end.gateway)? {
-        route.add_address(found.index, end.gateway, 32)?;
+    for gateway in Family::BOTH.into_iter().filter_map(|it| end.gateway_of(it)) {
+        if !route.has_address(name, gateway)? {
+            route.add_address(*index, gateway, Family::of(gateway).bits())?;
+        }
     }
-    Ok(found.index)
+    Ok(())
 }
 
 fn make_tunnel(
@@ -168,9 +203,9 @@ fn hold_far_ends(
     is_whole: bool,
 ) -> Result<Vec<LinkError>, LinkError> {
     let mut wanted = BTreeSet::new();
-    for peer in ways.peers() {
+    for (to, peer) in &ways.tunnelled {
         let hardware = peer.hardware();
-        wanted.insert(FarEnd::Hop { address: peer.hop, hardware });
+        wanted.insert(FarEnd::Hop { address: peer.hop_of(to.family()), hardware });
         wanted.insert(FarEnd::Host { hardware, address: peer.host });
     }
     let found = route.far_ends(device)?;

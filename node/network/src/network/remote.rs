@@ -64,16 +64,23 @@ impl Network {
 
     /// Brings the kernel up to date, unless what is wanted is what `held` has.
     fn hold_ways(&self, held: Option<&Held>) -> Result<Held, String> {
-        let (pod_cidr, gateway) = {
+        let (end, pod_cidr6) = {
             let ledger = self.ledger();
             let ledger = ledger.as_ref().ok_or("the node has no pod CIDR yet")?;
-            (ledger.cidr(), ledger.gateway())
+            let end = TunnelEnd {
+                pod_cidr: ledger.cidr(),
+                gateway: ledger.gateway(),
+                gateway6: ledger.gateway6(),
+                network_id: self.network_id(),
+            };
+            (end, ledger.cidr6())
         };
         let host = remote::host_addresses(&self.names).map_err(|it| chain(&it))?;
         let place = Place {
             node_name: &self.config.node_name,
-            pod_cidr,
+            pod_cidr: end.pod_cidr,
             service_cidr: self.service_cidr,
+            ipv6: pod_cidr6.zip(self.service_cidr6).map(<[_; 2]>::from),
             host: &host,
         };
         let now = {
@@ -81,7 +88,6 @@ impl Network {
             Held { ways: ways::plan(&place, &view), is_whole: view.has_all_nodes() }
         };
         if held != Some(&now) {
-            let end = TunnelEnd { pod_cidr, gateway, network_id: self.network_id() };
             remote::hold(&self.names, &end, &now.ways, now.is_whole).map_err(|it| chain(&it))?;
         }
         Ok(now)

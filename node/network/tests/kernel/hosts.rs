@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use super::*;
 
+mod both_families;
+
 /// A host with its network, and one pod that says the host's name on port 8080.
 struct Host {
     name: &'static str,
@@ -20,10 +22,21 @@ struct Host {
 }
 
 /// Runs `ip` in the namespace.
-fn ip(space: &Pod, args: &str) {
+fn ip(space: &Pod, args: &str) -> String {
     let run = || Command::new("ip").args(args.split(' ')).output().unwrap();
     let answer = netns::inside(&space.netns, run).unwrap();
     assert!(answer.status.success(), "ip {args}: {}", String::from_utf8_lossy(&answer.stderr));
+    String::from_utf8(answer.stdout).unwrap()
+}
+
+/// Waits for what nobody tells of.
+#[track_caller]
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let end = std::time::Instant::now() + Duration::from_secs(60);
+    while !is_so() {
+        assert!(std::time::Instant::now() < end, "never: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// A wire from the host to the router's bridge; the router is the host's way out.
@@ -54,10 +67,11 @@ fn router() -> Pod {
     router
 }
 
-fn host(name: &'static str, space: Pod, pod_cidr: &str) -> Host {
+fn host(name: &'static str, space: Pod, pod_cidr: &str, change: fn(&mut NetworkConfig)) -> Host {
     let data = tempfile::tempdir().unwrap();
     let mut config = config(data.path());
     config.node_name = name.to_owned();
+    change(&mut config);
     let pod = pod();
     serve(&pod, 8080, name);
     let start = || {
@@ -83,19 +97,25 @@ fn in_space<T: Send>(host: &Host, work: impl FnOnce() -> T + Send) -> T {
 
 /// The three hosts: `a` and `b` on one link, `c` on another.
 fn three(router: &Pod) -> Vec<Host> {
+    three_with(router, |_| ())
+}
+
+/// A network of IPv6 counts on those that get one of services too.
+fn three_with(router: &Pod, change: fn(&mut NetworkConfig)) -> Vec<Host> {
     let places =
         [("a", "one", "192.0.2.1"), ("b", "one", "192.0.2.2"), ("c", "two", "198.51.100.3")];
     let made = places.iter().enumerate().map(|(index, (name, bridge, address))| {
         let space = pod();
         plug_in(router, bridge, name, &space, address);
-        host(name, space, &format!("10.244.{index}.0/24"))
+        host(name, space, &format!("10.244.{index}.0/24,fd00:244:0:{index}::/64"), change)
     });
     made.collect()
 }
 
-fn node(cidr: &str, address: &str) -> Value {
+fn node(cidrs: &str, address: &str) -> Value {
+    let cidrs: Vec<&str> = cidrs.split(',').collect();
     json!({
-        "spec": {"podCIDR": cidr, "podCIDRs": [cidr]},
+        "spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs},
         "status": {"addresses": [{"type": "InternalIP", "address": address}]},
     })
 }
@@ -155,25 +175,30 @@ fn everybody_reaches_everybody(hosts: &[Host]) {
 
 /// Sends what fills many packets of full size, both ways, from a pod to another host's.
 fn carries_much(from: &Host, to: &Host) {
+    carries_much_to(&from.pod, &to.pod, to.pod_address.into());
+}
+
+/// Returns the source that `to` saw.
+fn carries_much_to(from: &Pod, to: &Pod, address: IpAddr) -> IpAddr {
     const LEN: usize = 1 << 20;
-    let open = || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9000)).unwrap();
-    let listener = netns::inside(&to.pod.netns, open).unwrap();
+    let listener = netns::inside(&to.netns, || TcpListener::bind((address, 0)).unwrap()).unwrap();
+    let at = listener.local_addr().unwrap();
     let echo = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
+        let (mut stream, source) = listener.accept().unwrap();
         let mut all = vec![0; LEN];
         stream.read_exact(&mut all).unwrap();
         stream.write_all(&all).unwrap();
+        source.ip()
     });
-    let at = SocketAddr::from((to.pod_address, 9000));
     let dial = || TcpStream::connect_timeout(&at, Duration::from_secs(5)).unwrap();
-    let mut stream = netns::inside(&from.pod.netns, dial).unwrap();
+    let mut stream = netns::inside(&from.netns, dial).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let sent: Vec<u8> = (0..LEN).map(|it| (it % 251) as u8).collect();
     stream.write_all(&sent).unwrap();
     let mut got = vec![0; LEN];
     stream.read_exact(&mut got).unwrap();
     assert!(got == sent, "bytes changed on the way");
-    echo.join().unwrap();
+    echo.join().unwrap()
 }
 
 fn end(hosts: Vec<Host>) {
