@@ -4,8 +4,9 @@
 //! (pkg/proxy/healthcheck), which balancers outside of the cluster ask.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
+use crate::cidr::Family;
 use crate::view::{ObjectName, View};
 
 /// The load balancers' addresses that the node answers for. Never another node's own: whoever may write a Service may name its
@@ -25,14 +26,15 @@ pub fn health_ports(view: &View) -> BTreeMap<u16, &ObjectName> {
     view.balancers().filter_map(|(name, it)| Some((it.health_port?, name))).collect()
 }
 
-/// The HTTP answer on a health check's port: 200 if the node has ready endpoints, else 503.
-pub fn health(view: &View, node: &str, port: u16) -> String {
+/// The HTTP answer on a health check's port: 200 if the node has ready endpoints of the family that it is asked by, else 503.
+pub fn health(view: &View, node: &str, (family, port): (Family, u16)) -> String {
     let Some(name) = health_ports(view).remove(&port) else {
         return "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
             .to_owned();
     };
-    let ready: BTreeSet<Ipv4Addr> = view
+    let ready: BTreeSet<IpAddr> = view
         .slices_of(name)
+        .filter(|it| it.family == family)
         .flat_map(|it| &it.endpoints)
         .filter(|it| it.ready && it.node.as_deref() == Some(node))
         .map(|it| it.address)
@@ -104,7 +106,7 @@ mod tests {
         for (node, port, status, n_ready) in
             [("n1", 30100, "200 OK", 1), ("n2", 30100, "503 Service Unavailable", 0)]
         {
-            let answer = health(&view(), node, port);
+            let answer = health(&view(), node, (Family::V4, port));
             assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{answer}");
             let (_, body) = answer.split_once("\r\n\r\n").unwrap();
             let body: Value = serde_json::from_str(body).unwrap();
@@ -114,6 +116,7 @@ mod tests {
                        "serviceProxyHealthy": true})
             );
         }
-        assert!(health(&view(), "n1", 30101).starts_with("HTTP/1.1 404"));
+        assert!(health(&view(), "n1", (Family::V4, 30101)).starts_with("HTTP/1.1 404"));
+        assert!(health(&view(), "n1", (Family::V6, 30100)).starts_with("HTTP/1.1 503"));
     }
 }

@@ -137,7 +137,7 @@ impl Plugins {
         let network = self.network().map_err(|why| CniError::NotReady { why })?;
         let ports: Result<Vec<_>, _> = match network.takes(wishes::PORT_MAPPINGS) {
             true => Ok(Vec::new()),
-            false => link.ports.iter().filter_map(|it| mapped(it).transpose()).collect(),
+            false => link.ports.iter().map(mapped).collect(),
         };
         let mut record = Record {
             namespace: link.namespace.clone(),

@@ -7,7 +7,7 @@
 //! made stale is looked for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::conntrack::entry::Entry;
 use crate::ruleset::{self, Site};
@@ -17,11 +17,11 @@ pub mod entry;
 pub mod kernel;
 
 /// Where clients send to: one address or each of the host's, and a port.
-type Front = (Option<Ipv4Addr>, u16);
+type Front = (Option<IpAddr>, u16);
 
 /// Who serves UDP, by where clients send to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddrV4>>);
+pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddr>>);
 
 impl Fronts {
     /// Of all services and of the node's own pods.
@@ -29,7 +29,7 @@ impl Fronts {
         ruleset::plan(site, view).udp
     }
 
-    pub(crate) fn insert(&mut self, front: Front, serving: BTreeSet<SocketAddrV4>) {
+    pub(crate) fn insert(&mut self, front: Front, serving: BTreeSet<SocketAddr>) {
         self.0.insert(front, serving);
     }
 
@@ -53,7 +53,7 @@ impl Fronts {
 
     /// Those that lost an endpoint or got their first ones: entries of the others are as good as they were.
     pub fn touched_since(&self, before: &Self) -> Self {
-        let is_touched = |front: &Front, now: &BTreeSet<SocketAddrV4>| match before.0.get(front) {
+        let is_touched = |front: &Front, now: &BTreeSet<SocketAddr>| match before.0.get(front) {
             Some(then) if !then.is_empty() => !then.is_subset(now),
             _ => !now.is_empty(),
         };
@@ -66,8 +66,8 @@ impl Fronts {
     }
 
     /// True if nobody who serves here answers the entry's client. `own` are the host's addresses without loopback's.
-    pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<Ipv4Addr>) -> bool {
-        let (address, port) = (*entry.sent_to.ip(), entry.sent_to.port());
+    pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<IpAddr>) -> bool {
+        let (address, port) = (entry.sent_to.ip(), entry.sent_to.port());
         let on_all = || self.0.get(&(None, port)).filter(|_| own.contains(&address));
         let serving = self.0.get(&(Some(address), port)).or_else(on_all);
         serving.is_some_and(|it| !it.contains(&entry.answered_by))

@@ -97,8 +97,8 @@ impl std::fmt::Display for Protocol {
 /// A port of the host that leads to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MappedPort {
-    /// All of the host's addresses if absent.
-    pub host_address: Option<Ipv4Addr>,
+    /// All of the host's addresses if absent; all of one family if it is that one's unspecified address.
+    pub host_address: Option<IpAddr>,
     pub host_port: u16,
     pub pod_port: u16,
     pub protocol: Protocol,
@@ -108,8 +108,20 @@ pub struct MappedPort {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub address: Ipv4Addr,
+    /// In a dual-stack cluster. It follows from `address`, or stands in the record of the plugins that gave it.
+    #[serde(skip)]
+    pub address6: Option<IpAddr>,
     #[serde(default)]
     pub ports: Vec<MappedPort>,
+}
+
+impl Lease {
+    pub fn address_of(&self, family: Family) -> Option<IpAddr> {
+        match family {
+            Family::V4 => Some(self.address.into()),
+            Family::V6 => self.address6,
+        }
+    }
 }
 
 /// All leases of this node, by the pod's uid.
@@ -138,13 +150,15 @@ impl Ledger {
     }
 
     /// The same where pods have this network of IPv6 as well, if any.
-    pub fn with_ipv6(self, cidr6: Option<Cidr>) -> Result<Self, IpamError> {
-        match cidr6 {
-            Some(cidr6) if cidr6.len() < self.cidr.len() => {
-                Err(IpamError::Smaller { cidr6, cidr: self.cidr })
-            }
-            _ => Ok(Self { cidr6, ..self }),
+    pub fn with_ipv6(mut self, cidr6: Option<Cidr>) -> Result<Self, IpamError> {
+        if let Some(cidr6) = cidr6.filter(|it| it.len() < self.cidr.len()) {
+            return Err(IpamError::Smaller { cidr6, cidr: self.cidr });
         }
+        self.cidr6 = cidr6;
+        for lease in self.leases.values_mut() {
+            lease.address6 = twin(self.cidr, cidr6, lease.address);
+        }
+        Ok(self)
     }
 
     /// What `to_json` wrote, for a node whose pod CIDR is `cidr`.
@@ -189,6 +203,18 @@ impl Ledger {
         self.cidr6?.nth(1)
     }
 
+    /// Those that pods have, IPv4 first.
+    pub fn families(&self) -> &'static [Family] {
+        if self.cidr6.is_some() { &Family::BOTH } else { &[Family::V4] }
+    }
+
+    /// Each address that `take` gave the pod, with its gateway.
+    pub fn addresses(&self, uid: &str) -> Vec<(IpAddr, IpAddr)> {
+        let Some(lease) = self.leases.get(uid) else { return Vec::new() };
+        let first = (lease.address.into(), self.gateway().into());
+        [first].into_iter().chain(lease.address6.zip(self.gateway6())).collect()
+    }
+
     /// The first address: the bridge's, and the pods' way out.
     pub fn gateway(&self) -> Ipv4Addr {
         self.cidr.nth(1).and_then(ipv4).expect("`new` refuses networks without room for a gateway")
@@ -200,30 +226,44 @@ impl Ledger {
 
     /// The pod's address: the one that it has, or a free one. Its ports are those named now.
     pub fn take(&mut self, uid: &str, ports: Vec<MappedPort>) -> Result<Ipv4Addr, IpamError> {
+        let ports = self.usable(ports);
         self.check_ports(uid, &ports)?;
         let address = match self.leases.get(uid) {
             Some(lease) => lease.address,
             None => self.free_address()?,
         };
-        self.leases.insert(uid.to_owned(), Lease { address, ports });
+        let address6 = twin(self.cidr, self.cidr6, address);
+        self.leases.insert(uid.to_owned(), Lease { address, address6, ports });
         Ok(address)
     }
 
-    /// The pod has this address, which somebody else gave it, and these ports.
+    /// The pod has these addresses, which somebody else gave it, and these ports.
     pub fn hold(
         &mut self,
         uid: &str,
-        address: Ipv4Addr,
+        (address, address6): (Ipv4Addr, Option<IpAddr>),
         ports: Vec<MappedPort>,
     ) -> Result<(), IpamError> {
+        let ports = self.usable(ports);
         self.check_ports(uid, &ports)?;
-        self.leases.insert(uid.to_owned(), Lease { address, ports });
+        self.leases.insert(uid.to_owned(), Lease { address, address6, ports });
         Ok(())
     }
 
     /// `None` if the pod had no address.
     pub fn release(&mut self, uid: &str) -> Option<Lease> {
         self.leases.remove(uid)
+    }
+
+    /// Where pods have IPv4 alone, no address of IPv6 leads to one, and all of IPv4 are all.
+    fn usable(&self, mut ports: Vec<MappedPort>) -> Vec<MappedPort> {
+        if self.cidr6.is_none() {
+            ports.retain(|it| it.host_address.is_none_or(|it| it.is_ipv4()));
+            for port in &mut ports {
+                port.host_address.take_if(|it| it.is_unspecified());
+            }
+        }
+        ports
     }
 
     fn check_ports(&self, uid: &str, ports: &[MappedPort]) -> Result<(), IpamError> {
@@ -265,9 +305,17 @@ impl Ledger {
     }
 }
 
+/// The IPv6 address of the pod that has this one.
+fn twin(cidr: Cidr, cidr6: Option<Cidr>, address: Ipv4Addr) -> Option<IpAddr> {
+    cidr6?.nth(cidr.index_of(address)?)
+}
+
 fn clash(one: &MappedPort, other: &MappedPort) -> bool {
     let addresses_meet = match (one.host_address, other.host_address) {
-        (Some(one), Some(other)) => one == other,
+        (Some(one), Some(other)) => {
+            let is_all = one.is_unspecified() || other.is_unspecified();
+            one == other || (is_all && Family::of(one).has(other))
+        }
         _ => true,
     };
     addresses_meet && one.host_port == other.host_port && one.protocol == other.protocol
@@ -296,6 +344,45 @@ mod tests {
         let taken: Vec<u8> =
             (0..5).map(|it| pods.take(&format!("p{it}"), vec![]).unwrap().octets()[3]).collect();
         assert_eq!(taken, [3, 4, 5, 6, 2]);
+    }
+
+    #[test]
+    fn a_pods_ipv6_address_follows_from_the_other_and_is_not_stored() {
+        let cidr6 = "fd00:244:0:7::/64".parse().ok();
+        let (mut dual, mut plain) =
+            (ledger("10.244.7.0/24").with_ipv6(cidr6).unwrap(), ledger("10.244.7.0/24"));
+        for pods in [&mut dual, &mut plain] {
+            pods.take("a", vec![port(8080)]).unwrap();
+        }
+        let told = |it: &Ledger| format!("{:?}", it.addresses("a"));
+        assert_eq!(told(&dual), "[(10.244.7.2, 10.244.7.1), (fd00:244:0:7::2, fd00:244:0:7::1)]");
+        assert_eq!(told(&plain), "[(10.244.7.2, 10.244.7.1)]");
+        assert_eq!(dual.to_json(), plain.to_json());
+        assert_eq!(
+            Ledger::from_json(dual.cidr(), &dual.to_json()).unwrap().with_ipv6(cidr6),
+            Ok(dual)
+        );
+        let error = plain.with_ipv6("fd00::/121".parse().ok()).unwrap_err().to_string();
+        assert!(error.starts_with("the pod network fd00::/121 has fewer addresses"), "{error}");
+    }
+
+    #[test]
+    fn a_host_port_of_one_family_leaves_the_other_free() {
+        let at = |it: &str| MappedPort { host_address: it.parse().ok(), ..port(8080) };
+        for (one, other, is_free) in [
+            ("0.0.0.0", "::", true),
+            ("0.0.0.0", "2001:db8::1", true),
+            ("::", "2001:db8::1", false),
+            ("192.0.2.1", "0.0.0.0", false),
+            ("", "2001:db8::1", false),
+        ] {
+            let mut pods = ledger("10.244.0.0/24").with_ipv6("fd00::/64".parse().ok()).unwrap();
+            pods.take("a", vec![at(one)]).unwrap();
+            assert_eq!(pods.take("b", vec![at(other)]).is_ok(), is_free, "{one} and {other}");
+        }
+        let mut plain = ledger("10.244.0.0/24");
+        plain.take("a", vec![at("0.0.0.0"), at("::"), at("2001:db8::1")]).unwrap();
+        assert_eq!(plain.release("a").unwrap().ports, [port(8080)]);
     }
 
     #[test]
@@ -342,9 +429,9 @@ mod tests {
     fn an_address_of_another_network_is_held_with_its_ports() {
         let mut pods = ledger("10.244.0.0/24");
         let address = Ipv4Addr::new(192, 168, 7, 9);
-        pods.hold("a", address, vec![port(8080)]).unwrap();
+        pods.hold("a", (address, None), vec![port(8080)]).unwrap();
         assert_eq!(pods.leases().next().unwrap().1.address, address);
-        assert!(pods.hold("b", address, vec![port(8080)]).is_err(), "the port is taken");
+        assert!(pods.hold("b", (address, None), vec![port(8080)]).is_err(), "the port is taken");
         assert_eq!(pods.release("a").unwrap().ports, [port(8080)]);
     }
 

@@ -1,6 +1,6 @@
 //! Links, addresses and routes: the bridge with the node's gateway, and a veth pair per pod.
 //!
-//! Pods have their address with 32 bits and everything goes through the gateway, so that also traffic between two
+//! Pods have their address as a network of one, and everything goes through the gateway, so that also traffic between two
 //! pods of this host passes its rules: services then work without `br_netfilter`, which a plain host has not
 //! loaded. Ports hairpin, because a host that has it loaded translates frames on the bridge, back to where they
 //! came from included. Sockets are blocking and answered by the kernel at once; a request that finds its work
@@ -16,12 +16,13 @@ use std::path::Path;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo};
 
 use self::route::{Route, Way, link};
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
 use crate::names::Names;
 use crate::netns::{self, NetnsError};
 
 pub mod announced;
 mod far_end;
+pub mod ipv6;
 pub mod remote;
 mod route;
 
@@ -44,6 +45,10 @@ pub enum LinkError {
         "the network {wanted} overlaps {address}/{prefix_len}, which link {link} of this host has: choose another with --pod-cidr or --service-cidr"
     )]
     Overlap { wanted: Cidr, address: IpAddr, prefix_len: u8, link: String },
+    #[error(
+        "the cluster is dual-stack, but this host has IPv6 switched off: set net.ipv6.conf.all.disable_ipv6 to 0, and boot without ipv6.disable=1"
+    )]
+    NoIpv6,
     #[error("there is no link {name}")]
     NoLink { name: String },
     #[error(transparent)]
@@ -127,9 +132,9 @@ pub fn filter_bridges() -> Result<(), LinkError> {
     set("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
 }
 
-/// Every address of this host but loopback's.
-pub fn own_addresses() -> Result<BTreeSet<Ipv4Addr>, LinkError> {
-    let all = Route::open()?.addresses()?.into_iter().map(|(_, address, _)| address);
+/// Every address of this host in the family but loopback's.
+pub fn own_addresses(family: Family) -> Result<BTreeSet<IpAddr>, LinkError> {
+    let all = Route::open()?.addresses_of(family)?.into_iter().map(|(_, address, _)| address);
     Ok(all.filter(|it| !it.is_loopback()).collect())
 }
 
@@ -140,23 +145,27 @@ pub fn open_loopback(names: &Names, is_open: bool) -> Result<(), LinkError> {
     set(&path, if is_open { "1" } else { "0" })
 }
 
-/// Connects the namespace: afterwards it has `address`, a way out through the gateway, and a loopback.
+/// Connects the namespace: afterwards it has each address, a way out through its gateway, and a loopback.
 pub fn connect_pod(
     names: &Names,
     pod_uid: &str,
     netns: &Path,
-    (address, gateway): (Ipv4Addr, Ipv4Addr),
+    addresses: &[(IpAddr, IpAddr)],
 ) -> Result<(), LinkError> {
     let mut route = Route::open()?;
     let host_end = names.pod_link(pod_uid);
-    let has_address = || Route::open()?.has_address(POD_LINK, address);
+    let has_addresses = || -> Result<bool, LinkError> {
+        let mut route = Route::open()?;
+        addresses.iter().try_fold(true, |all, it| Ok(all && route.has_address(POD_LINK, it.0)?))
+    };
     if route.index(&host_end)?.is_some() {
-        if netns::inside(netns, has_address)?? {
+        if netns::inside(netns, has_addresses)?? {
             return Ok(());
         }
         route.remove(&host_end)?; // Half made, or of a namespace that is gone.
     }
-    let bridge = route.need(&names.bridge)?;
+    let bridge = route.link(&names.bridge)?;
+    let bridge = bridge.ok_or_else(|| LinkError::NoLink { name: names.bridge.clone() })?;
     let namespace = netns::open(netns)?;
     let peer = link(vec![
         LinkAttribute::IfName(POD_LINK.to_owned()),
@@ -171,33 +180,45 @@ pub fn connect_pod(
     ]);
     route.make_link(pair, format!("making link {host_end} into {}", netns.display()))?;
     let index = route.need(&host_end)?;
-    route.enslave(index, bridge, &host_end)?;
-    netns::inside(netns, || set_up_pod(address, gateway))?
+    route.enslave(index, bridge.index, &host_end)?;
+    if has_ipv6(addresses) {
+        route.keep_multicast_from(index, &host_end)?;
+    }
+    netns::inside(netns, || set_up_pod(addresses, &bridge.hardware))?
+}
+
+fn has_ipv6(addresses: &[(IpAddr, IpAddr)]) -> bool {
+    addresses.iter().any(|it| it.0.is_ipv6())
 }
 
 /// Inside the pod's namespace.
-fn set_up_pod(address: Ipv4Addr, gateway: Ipv4Addr) -> Result<(), LinkError> {
+fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_hardware: &[u8]) -> Result<(), LinkError> {
     // The host forwards between pods through one bridge and tells senders of a shorter way. It is none: answers
     // that took it would miss the translation back.
     for name in ["all", POD_LINK] {
         set(&format!("/proc/sys/net/ipv4/conf/{name}/accept_redirects"), "0")?;
     }
-    // By their link-local addresses pods of one bridge would reach each other past all policies. A kernel may have no IPv6.
-    let without_ipv6 = format!("/proc/sys/net/ipv6/conf/{POD_LINK}/disable_ipv6");
-    if Path::new(&without_ipv6).exists() {
-        set(&without_ipv6, "1")?;
+    if has_ipv6(addresses) {
+        ipv6::open_pod()?
+    } else {
+        ipv6::close_pod()?
     }
     let mut route = Route::open()?;
     let lo = route.need("lo")?;
     route.up(lo, "lo")?;
     let index = route.need(POD_LINK)?;
     route.up(index, POD_LINK)?;
-    let host = |it: Ipv4Addr| format!("{it}/32").parse().expect("an address is a network of one");
-    route.add_route(index, &Way::new(host(gateway), None, None))?;
-    let all = "0.0.0.0/0".parse().expect("a literal network");
-    route.add_route(index, &Way::new(all, Some(gateway.into()), None))?;
-    // Last: a pod that has its address has everything, so a crash in between is seen.
-    route.add_address(index, address, 32)
+    for &(address, gateway) in addresses {
+        let family = Family::of(address);
+        if family == Family::V6 {
+            route.pin_neighbour(index, gateway, bridge_hardware)?;
+        }
+        route.add_route(index, &Way::new(Cidr::single(gateway), None, None))?;
+        route.add_route(index, &Way::new(family.everything(), Some(gateway), None))?;
+        // Last: a pod that has its addresses has everything, so a crash in between is seen.
+        route.add_address(index, address, family.bits())?;
+    }
+    Ok(())
 }
 
 /// Removes the host's end, and the pod's with it. One that is gone is fine.

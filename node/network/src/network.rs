@@ -149,9 +149,14 @@ impl Network {
             wrong(format!("{service_cidr} is too small, at least a prefix of 28 bits is needed"))
         })?;
         let zone = Zone::new(&config.domain, service_cidr)
+            .map(|it| it.with_ipv6(service_cidr6))
             .map_err(|why| NetworkError::Domain { domain: config.domain.clone(), why })?;
         let resolvers = config.resolvers.iter().map(|it| SocketAddr::new(*it, DNS_PORT)).collect();
-        let view = Arc::new(Mutex::new(View::default()));
+        let view = Arc::new(Mutex::new(if service_cidr6.is_some() {
+            View::dual_stack()
+        } else {
+            View::default()
+        }));
         let nameserver = Nameserver {
             env: env.clone(),
             zone: Arc::new(zone),
@@ -301,17 +306,28 @@ impl Network {
         self.env.spawn(Lane::Node, me.keep_nameserver());
     }
 
-    fn site(&self) -> Option<Site> {
+    /// Those that the node's pods have; they stay once it has its pod CIDR.
+    fn families(&self) -> &'static [Family] {
+        self.ledger().as_ref().map_or(&[Family::V4], Ledger::families)
+    }
+
+    fn site(&self, family: Family) -> Option<Site> {
         let ledger = self.ledger();
         let ledger = ledger.as_ref()?;
+        let (pod_cidr, service_cidr) = match family {
+            Family::V4 => (ledger.cidr(), self.service_cidr),
+            Family::V6 => ledger.cidr6().zip(self.service_cidr6)?,
+        };
+        let pods =
+            ledger.leases().filter_map(|(_, it)| Some((it.address_of(family)?, it.ports.clone())));
         Some(Site {
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             node_name: self.config.node_name.clone(),
-            pod_cidr: ledger.cidr(),
-            service_cidr: self.service_cidr,
+            pod_cidr,
+            service_cidr,
             dns_address: self.dns_address,
-            pods: ledger.leases().map(|(_, it)| (it.address, it.ports.clone())).collect(),
+            pods: pods.collect(),
         })
     }
 
@@ -335,17 +351,11 @@ impl Network {
     }
 }
 
-/// `None` for a port on an address that pods, which have IPv4 only, cannot be reached by.
-pub(crate) fn mapped(port: &HostPort) -> Result<Option<MappedPort>, String> {
-    let host_address = match port.host_address {
-        Some(IpAddr::V6(_)) => return Ok(None),
-        Some(IpAddr::V4(it)) => Some(it).filter(|it| !it.is_unspecified()),
-        None => None,
-    };
+pub(crate) fn mapped(port: &HostPort) -> Result<MappedPort, String> {
     let protocol = Protocol::parse(&port.protocol)
         .ok_or_else(|| format!("hostPort of protocol {}: it is not known", port.protocol))?;
     let (host_port, pod_port) = (port.host_port, port.container_port);
-    Ok(Some(MappedPort { host_address, host_port, pod_port, protocol }))
+    Ok(MappedPort { host_address: port.host_address, host_port, pod_port, protocol })
 }
 
 #[async_trait]
@@ -361,32 +371,30 @@ impl Plumbing for Network {
             return self.link_by_plugins(plugins, pod_uid, netns, link).await;
         }
         let failed = |why: String| PlumbingError { why };
-        let ports: Vec<MappedPort> = ports
-            .iter()
-            .filter_map(|it| mapped(it).transpose())
-            .collect::<Result<_, _>>()
-            .map_err(failed)?;
+        let ports: Vec<MappedPort> =
+            ports.iter().map(mapped).collect::<Result<_, _>>().map_err(failed)?;
         self.hear_of_policies(pod_uid).await;
         let turn = self.changing.lock().await;
-        let (address, gateway, is_new) = {
+        let (addresses, is_new) = {
             let mut ledger = self.ledger();
             let ledger =
                 ledger.as_mut().ok_or_else(|| failed("the node has no pod CIDR yet".to_owned()))?;
             let before = ledger.clone();
-            let address = ledger.take(pod_uid, ports).map_err(|it| failed(it.to_string()))?;
-            (address, ledger.gateway(), *ledger != before)
+            ledger.take(pod_uid, ports).map_err(|it| failed(it.to_string()))?;
+            (ledger.addresses(pod_uid), *ledger != before)
         };
         if is_new {
             self.write_ledger().await.map_err(failed)?;
             self.touch();
         }
         let (names, uid, netns) = (self.names.clone(), pod_uid.to_owned(), netns.to_owned());
-        let work = async move { links::connect_pod(&names, &uid, &netns, (address, gateway)) };
+        let own = addresses.iter().map(|it| it.0).collect();
+        let work = async move { links::connect_pod(&names, &uid, &netns, &addresses) };
         let connected = self.on_blocking_lane(work).await.map_err(failed)?;
         connected.map_err(|it| failed(chain(&it)))?;
         drop(turn);
         self.wait_for_policies(pod_uid).await;
-        Ok(vec![IpAddr::V4(address)])
+        Ok(own)
     }
 
     async fn link(
@@ -436,14 +444,25 @@ impl Plumbing for Network {
 impl NetworkFeed for Network {
     fn configure(&self, pod_cidr: &str) -> Result<(), String> {
         let (cidr, cidr6) = self.pod_cidrs(pod_cidr)?;
+        if cidr6.is_some() && self.ledger().is_none() {
+            // No pod shall have an address that policies could not close.
+            let lacks = |it| {
+                format!(
+                    "the cluster is dual-stack, but this kernel's nftables have no IPv6: {}",
+                    chain(&it)
+                )
+            };
+            nft::try_out(Family::V6, &self.names.table).map_err(lacks)?;
+        }
         if let Some(plugins) = &self.plugins {
-            return self.stand_beside(plugins, cidr);
+            return self.stand_beside(plugins, (cidr, cidr6));
         }
         let known = self.ledger().clone();
         let ledger = match &known {
-            Some(known) if known.cidr() != cidr => {
+            Some(known) if (known.cidr(), known.cidr6()) != (cidr, cidr6) => {
+                let second = known.cidr6().map(|it| format!(",{it}")).unwrap_or_default();
                 return Err(format!(
-                    "the node's pod CIDR was {} and is {cidr}: restart the node after its pods are gone",
+                    "the node's pod CIDR was {}{second} and is {pod_cidr}: restart the node after its pods are gone",
                     known.cidr()
                 ));
             }
@@ -457,6 +476,12 @@ impl NetworkFeed for Network {
             dns_address: self.dns_address,
         };
         links::set_up_bridge(&self.names, &bridge).map_err(|it| chain(&it))?;
+        if let (Some(gateway), Some(pods), Some(services)) =
+            (ledger.gateway6(), cidr6, self.service_cidr6)
+        {
+            links::ipv6::set_up_bridge(&self.names, gateway, pods, services)
+                .map_err(|it| chain(&it))?;
+        }
         // Not over leases that were taken in between.
         self.ledger().get_or_insert(ledger);
         self.start();
@@ -510,7 +535,7 @@ impl LinkedServices for Network {
                 port: it.port,
                 protocol: it.protocol.to_string(),
             });
-            let address = service.cluster_ip?.to_string();
+            let address = service.cluster_ips.first()?.to_string();
             Some(LinkedService { name: at.1.clone(), address, ports: ports.collect() })
         });
         linked.collect()

@@ -1,4 +1,4 @@
-//! nftables over netlink: one instance's table, replaced or amended in one transaction of the kernel.
+//! nftables over netlink: one instance's table of each family, replaced or amended in one transaction of the kernel.
 //!
 //! The host's `nft` is not started and no library is linked: `message` encodes nfnetlink, `expression` what rules
 //! consist of, `table` a `Ruleset`. Reference: linux/netfilter/nf_tables.h; the listing of `nft list table`
@@ -9,6 +9,7 @@ use std::io;
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
+use crate::cidr::Family;
 use crate::policies::Policies;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::Change;
@@ -21,6 +22,25 @@ pub mod table;
 
 /// What the kernel takes in one send: 50,000 service ports with a few endpoints each.
 const BATCH_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// A table: each family has its own of a name. A name alone means that of IPv4.
+#[derive(Debug, Clone, Copy)]
+pub struct TableId<'a> {
+    pub family: Family,
+    pub name: &'a str,
+}
+
+impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for TableId<'a> {
+    fn from(name: &'a T) -> Self {
+        Self { family: Family::V4, name: name.as_ref() }
+    }
+}
+
+impl<'a> TableId<'a> {
+    fn of(rules: &'a Ruleset) -> Self {
+        Self { family: rules.family(), name: &rules.table }
+    }
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
@@ -44,7 +64,7 @@ pub fn replace(rules: &Ruleset) -> Result<(), NftError> {
             tracing::warn!(text, "clients of services with affinity may meet other endpoints now");
         }
     }
-    let mut batch = message::Batch::begin();
+    let mut batch = message::Batch::of(rules.family());
     table::write(rules, &mut batch);
     commit(batch, &rules.table)?;
     let_forward(rules)
@@ -55,23 +75,25 @@ fn replace_around_clients(rules: &Ruleset) -> Result<bool, NftError> {
     const GET_CHAIN: u16 = 4;
     const GET_SET: u16 = 10;
     let wanted = table::client_sets(rules);
-    let sets = if wanted.is_empty() { BTreeSet::new() } else { names(&rules.table, GET_SET, 2)? };
+    let sets =
+        if wanted.is_empty() { BTreeSet::new() } else { names(TableId::of(rules), GET_SET, 2)? };
     if sets.is_disjoint(&wanted) {
         return Ok(false);
     }
-    let standing = table::Standing { chains: names(&rules.table, GET_CHAIN, 3)?, sets };
-    let mut batch = message::Batch::begin();
+    let standing = table::Standing { chains: names(TableId::of(rules), GET_CHAIN, 3)?, sets };
+    let mut batch = message::Batch::of(rules.family());
     table::rewrite(rules, &standing, &mut batch);
     commit(batch, &rules.table).map(|()| true)
 }
 
 /// Of the table's chains or sets; `attribute` is the one that has the name.
-fn names(table: &str, request: u16, attribute: u16) -> Result<BTreeSet<String>, NftError> {
+fn names(table: TableId<'_>, request: u16, attribute: u16) -> Result<BTreeSet<String>, NftError> {
+    let TableId { family, name: table } = table;
     let text = |object: &message::Found, kind: u16| {
         let (_, value) = object.iter().find(|it| it.0 == kind)?;
         Some(String::from_utf8_lossy(value).trim_end_matches('\0').to_owned())
     };
-    let all = dump(&message::dump_request(request, |it| it.text(1, table)), table)?;
+    let all = dump(&message::dump_request(family, request, |it| it.text(1, table)), table)?;
     // Chains come of all tables, whichever is asked for.
     let ours = all.iter().flatten().filter(|it| text(it, 1).as_deref() == Some(table));
     Ok(ours.filter_map(|it| text(it, attribute)).collect())
@@ -79,7 +101,7 @@ fn names(table: &str, request: u16, attribute: u16) -> Result<BTreeSet<String>, 
 
 /// Makes a table that says what was before the change say what is after it. A refusal leaves it as it was.
 pub fn amend(change: &Change) -> Result<(), NftError> {
-    let mut batch = message::Batch::begin();
+    let mut batch = message::Batch::of(change.after.family());
     table::amend(change, &mut batch);
     if batch.n_messages() == 0 {
         return Ok(());
@@ -100,31 +122,49 @@ pub fn let_forward(rules: &Ruleset) -> Result<(), NftError> {
 }
 
 /// Makes the table of policies say this and nothing else.
-pub fn replace_policies(table: &str, policies: &Policies) -> Result<(), NftError> {
-    let mut batch = message::Batch::begin();
+pub fn replace_policies<'a>(
+    table: impl Into<TableId<'a>>,
+    policies: &Policies,
+) -> Result<(), NftError> {
+    let TableId { family, name: table } = table.into();
+    let mut batch = message::Batch::of(family);
     table::policies::write(table, policies, &mut batch);
     commit(batch, table)
 }
 
-/// Removes the table; one that does not exist is fine.
-pub fn remove(table: &str) -> Result<(), NftError> {
-    forwarding::withdraw(table)?;
-    let mut batch = message::Batch::begin();
-    // Created first, so that the deletion finds one whatever was there.
-    table::create_table(table, &mut batch);
-    table::delete_table(table, &mut batch);
-    commit(batch, table)
+/// Whether the kernel takes rules of this family; nothing stays of the try.
+pub fn try_out(family: Family, table: &str) -> Result<(), NftError> {
+    let table = format!("{table}.try");
+    let mut batch = message::Batch::of(family);
+    table::try_out(&table, &mut batch);
+    commit(batch, &table)
+}
+
+/// Removes the table of each family; one that does not exist is fine.
+pub fn remove(name: &str) -> Result<(), NftError> {
+    for family in Family::BOTH {
+        forwarding::withdraw(TableId { family, name })?;
+        // Asked first: a kernel may have no rules of this family at all.
+        if exists(TableId { family, name })? {
+            let mut batch = message::Batch::of(family);
+            // Created first, so that the deletion finds one whatever came in between.
+            table::create_table(name, &mut batch);
+            table::delete_table(name, &mut batch);
+            commit(batch, name)?;
+        }
+    }
+    Ok(())
 }
 
 /// True if the kernel has the table.
-pub fn exists(table: &str) -> Result<bool, NftError> {
-    Ok(number(table)?.is_some())
+pub fn exists<'a>(table: impl Into<TableId<'a>>) -> Result<bool, NftError> {
+    Ok(number(table.into())?.is_some())
 }
 
 /// The kernel's number of the table, if there is one.
-fn number(table: &str) -> Result<Option<Vec<u8>>, NftError> {
+fn number(TableId { family, name: table }: TableId<'_>) -> Result<Option<Vec<u8>>, NftError> {
     const HANDLE: u16 = 4; // NFTA_TABLE_HANDLE
-    let request = table::get_table(table);
+    let request = table::get_table(family, table);
     let socket = open()?;
     send(&socket, &request)?;
     let (answer, _) = socket.recv_from_full().map_err(NftError::Socket)?;
@@ -186,6 +226,8 @@ fn send(socket: &Socket, bytes: &[u8]) -> Result<(), NftError> {
 
 /// The kernel works through the batch before `send` returns, and reports only what went wrong.
 pub fn commit(batch: message::Batch, table: &str) -> Result<(), NftError> {
+    let table =
+        if batch.family() == Family::V4 { table.to_owned() } else { format!("ip6 {table}") };
     let sent = batch.end();
     if sent.bytes.len() > BATCH_BYTES_MAX {
         return Err(NftError::TooLarge { bytes: sent.bytes.len() });
@@ -202,7 +244,7 @@ pub fn commit(batch: message::Batch, table: &str) -> Result<(), NftError> {
         };
         if let Some(error) = message::errors(&answer).into_iter().find(|it| it.code != 0) {
             return Err(NftError::Refused {
-                table: table.to_owned(),
+                table,
                 sequence: error.sequence,
                 what: sent.title(error.sequence),
                 source: io::Error::from_raw_os_error(error.code),

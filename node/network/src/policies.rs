@@ -2,11 +2,11 @@
 //!
 //! Pure; `nft::table::policies` writes it to the kernel. A pod that a policy is for is closed in that policy's directions,
 //! and open to what one of its policies lets through. Addresses of the node's own pods are the ledger's: a pod is closed
-//! before the API knows where it is. IPv4 only, as pods are: a block of other addresses holds nobody.
+//! before the API knows where it is. Each family has its own rules, in which a block of the other holds nobody.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use kactor_protocol::policies::{self as told, Sheet, Subject};
 use serde_json::Value;
@@ -28,15 +28,15 @@ pub struct Told {
 pub struct Policies {
     pub ingress: Way,
     pub egress: Way,
-    pub peers: BTreeMap<String, BTreeSet<Ipv4Addr>>,
-    pub sockets: BTreeMap<String, BTreeSet<(Ipv4Addr, Protocol, u16)>>,
+    pub peers: BTreeMap<String, BTreeSet<IpAddr>>,
+    pub sockets: BTreeMap<String, BTreeSet<(IpAddr, Protocol, u16)>>,
 }
 
 /// One direction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Way {
     /// The closed pods, each with the policies that may open it.
-    pub pods: BTreeMap<Ipv4Addr, Vec<String>>,
+    pub pods: BTreeMap<IpAddr, Vec<String>>,
     pub policies: BTreeMap<String, Vec<Opening>>,
 }
 
@@ -129,16 +129,16 @@ impl Told {
     }
 }
 
-/// The rules for what was told. `addresses` are those of the node's pods, by uid.
-pub fn plan(told: &Told, addresses: &BTreeMap<String, Ipv4Addr>) -> Policies {
+/// The rules of one family for what was told. `addresses` are those that the node's pods have in it, by uid.
+pub fn plan(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -> Policies {
     let mut out = Policies::default();
     for policy in told.policies() {
         if let Some(rules) = &policy.ingress {
-            let openings = rules.iter().map(|it| out.opening(it)).collect();
+            let openings = rules.iter().map(|it| out.opening(family, it)).collect();
             out.ingress.policies.insert(policy.title(), openings);
         }
         if let Some(rules) = &policy.egress {
-            let openings = rules.iter().map(|it| out.opening(it)).collect();
+            let openings = rules.iter().map(|it| out.opening(family, it)).collect();
             out.egress.policies.insert(policy.title(), openings);
         }
     }
@@ -150,11 +150,17 @@ pub fn plan(told: &Told, addresses: &BTreeMap<String, Ipv4Addr>) -> Policies {
     for sheet in told.sheets.values() {
         match sheet {
             Sheet::Peers { group, addresses } => {
-                out.peers.entry(group.clone()).or_default().extend(addresses);
+                let addresses = addresses.iter().map(|it| IpAddr::from(*it));
+                out.peers
+                    .entry(group.clone())
+                    .or_default()
+                    .extend(addresses.filter(|it| family.has(*it)));
             }
             Sheet::Sockets { group, protocol, sockets } => {
                 let Some(protocol) = Protocol::parse(protocol) else { continue };
-                let sockets = sockets.iter().map(|it| (*it.ip(), protocol, it.port()));
+                let sockets =
+                    sockets.iter().map(|it| (IpAddr::from(*it.ip()), protocol, it.port()));
+                let sockets = sockets.filter(|it| family.has(it.0));
                 out.sockets.entry(group.clone()).or_default().extend(sockets);
             }
             Sheet::Subjects(_) | Sheet::Policy(_) => {}
@@ -170,23 +176,23 @@ impl Policies {
     }
 
     /// Each group that it names is there from then on, if only empty.
-    fn opening(&mut self, rule: &told::Rule) -> Opening {
+    fn opening(&mut self, family: Family, rule: &told::Rule) -> Opening {
         let peers = rule.peers.as_ref();
         let ports = rule.ports.as_ref();
         Opening {
-            peers: peers.map(|all| all.iter().filter_map(|it| self.peer(it)).collect()),
+            peers: peers.map(|all| all.iter().filter_map(|it| self.peer(family, it)).collect()),
             ports: ports.map(|all| all.iter().filter_map(|it| self.port(it)).collect()),
         }
     }
 
-    fn peer(&mut self, peer: &told::Peer) -> Option<Peer> {
+    fn peer(&mut self, family: Family, peer: &told::Peer) -> Option<Peer> {
         match peer {
             told::Peer::Pods(group) => {
                 self.peers.entry(group.clone()).or_default();
                 Some(Peer::Pods(group.clone()))
             }
             told::Peer::Block { cidr, except } => {
-                let read = |it: &String| Cidr::parse_of(Family::V4, it).ok();
+                let read = |it: &String| Cidr::parse_of(family, it).ok();
                 Some(Peer::Block {
                     cidr: read(cidr)?,
                     except: except.iter().filter_map(read).collect(),
@@ -208,7 +214,7 @@ impl Policies {
         Some(Port::Sockets(group))
     }
 
-    fn close(&mut self, address: Ipv4Addr, subject: &Subject) {
+    fn close(&mut self, address: IpAddr, subject: &Subject) {
         for way in [&mut self.ingress, &mut self.egress] {
             let titles = subject.policies.iter().filter(|it| way.policies.contains_key(*it));
             let titles: Vec<String> = titles.cloned().collect();

@@ -3,13 +3,15 @@
 //!
 //! Pure. Each service has a `Part`, and so have the node's pods; `planner` keeps them and says what a change concerns, `nft`
 //! writes that to the kernel. Semantics: kubernetes pkg/proxy/nftables and topology.go.
+//!
+//! Rules are of one family, that of the `Site`; a dual-stack node plans twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use self::planner::Planner;
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
 use crate::conntrack::Fronts;
 use crate::ipam::{MappedPort, Protocol};
 use crate::view::{
@@ -23,7 +25,7 @@ pub const ENDPOINTS_MAX: usize = 1000;
 /// Most chains of services; those that would need more are left out, which is said.
 pub const CHAINS_MAX: usize = 50_000;
 
-/// What does not change while the node runs, and which pods it has.
+/// What does not change while the node runs, and which pods it has: of one family, but for the nameserver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
     pub table: String,
@@ -34,7 +36,7 @@ pub struct Site {
     /// Local on the bridge, so never translated nor refused.
     pub dns_address: Ipv4Addr,
     /// The node's pods with their host ports.
-    pub pods: Vec<(Ipv4Addr, Vec<MappedPort>)>,
+    pub pods: Vec<(IpAddr, Vec<MappedPort>)>,
 }
 
 /// The whole table, or an excerpt that lacks some services.
@@ -51,17 +53,17 @@ pub struct Ruleset {
     /// Every chain that spreads connections, by name.
     pub chains: BTreeMap<String, Balance>,
     /// Addresses with a port, and the chain that serves them.
-    pub addresses: BTreeMap<(Ipv4Addr, Protocol, u16), String>,
+    pub addresses: BTreeMap<(IpAddr, Protocol, u16), String>,
     /// Ports of every address of this host, but for loopback's.
     pub node_ports: BTreeMap<(Protocol, u16), String>,
     /// Pods' ports on single addresses, which count only as far as the host has them.
-    pub host_ports: BTreeMap<(Ipv4Addr, Protocol, u16), String>,
+    pub host_ports: BTreeMap<(IpAddr, Protocol, u16), String>,
     /// External addresses of services that nobody serves: what is sent there would leave the cluster.
-    pub refused: BTreeSet<(Ipv4Addr, Protocol, u16)>,
+    pub refused: BTreeSet<(IpAddr, Protocol, u16)>,
     /// Load balancers' addresses that are open to some networks alone.
-    pub guarded: BTreeMap<(Ipv4Addr, Protocol, u16), Vec<Cidr>>,
+    pub guarded: BTreeMap<(IpAddr, Protocol, u16), Vec<Cidr>>,
     /// The node's pods: their connections to themselves through a service need another source.
-    pub pods: BTreeSet<Ipv4Addr>,
+    pub pods: BTreeSet<IpAddr>,
     /// Who serves UDP.
     pub udp: Fronts,
     /// Services that were left out because of `CHAINS_MAX`.
@@ -73,7 +75,7 @@ pub struct Ruleset {
 pub struct Balance {
     pub protocol: Protocol,
     /// Sorted. Without any, connections are dropped: a policy keeps them from endpoints that there are.
-    pub endpoints: Vec<SocketAddrV4>,
+    pub endpoints: Vec<SocketAddr>,
     pub affinity: Affinity,
     pub source: Source,
     /// The chain that takes connections of this host and its pods instead: they are not from outside, so the policy
@@ -91,7 +93,7 @@ pub enum Source {
 }
 
 /// An address, or each of the host's, with a port.
-type Claim = (Option<Ipv4Addr>, Protocol, u16);
+type Claim = (Option<IpAddr>, Protocol, u16);
 
 /// What one service adds to the rules, or the node's pods do. The fields are `Ruleset`'s.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -99,11 +101,11 @@ struct Part {
     /// Everything that the others name: what another part may want as well.
     claims: Vec<Claim>,
     chains: Vec<(String, Balance)>,
-    addresses: Vec<((Ipv4Addr, Protocol, u16), String)>,
+    addresses: Vec<((IpAddr, Protocol, u16), String)>,
     node_ports: Vec<((Protocol, u16), String)>,
-    host_ports: Vec<((Ipv4Addr, Protocol, u16), String)>,
-    refused: Vec<(Ipv4Addr, Protocol, u16)>,
-    guarded: Vec<((Ipv4Addr, Protocol, u16), Vec<Cidr>)>,
+    host_ports: Vec<((IpAddr, Protocol, u16), String)>,
+    refused: Vec<(IpAddr, Protocol, u16)>,
+    guarded: Vec<((IpAddr, Protocol, u16), Vec<Cidr>)>,
     udp: Fronts,
 }
 
@@ -118,12 +120,14 @@ impl Part {
         let mut out = Self::default();
         let service = view.service(&name.0, &name.1).filter(|it| !it.has_other_proxy);
         let Some(service) = service else { return out };
-        let Some(cluster_ip) = service.cluster_ip.filter(|it| *it != site.dns_address) else {
+        let family = site.pod_cidr.family();
+        let Some(cluster_ip) = service.cluster_ip(family).filter(|it| *it != site.dns_address)
+        else {
             return out;
         };
-        let slices: Vec<&Slice> = view.slices_of(name).collect();
+        let slices: Vec<&Slice> = view.slices_of(name).filter(|it| it.family == family).collect();
         for port in &service.ports {
-            let single = service.external_addresses.iter().copied().chain([cluster_ip]);
+            let single = of_family(family, &service.external_addresses).chain([cluster_ip]);
             let fronts = single.map(|it| (Some(it), port.port));
             for (address, number) in fronts.chain(port.node_port.map(|it| (None, it))) {
                 out.claim((address, port.protocol, number), || {
@@ -143,7 +147,7 @@ impl Part {
         out
     }
 
-    fn claim(&mut self, claim: Claim, serving: impl FnOnce() -> BTreeSet<SocketAddrV4>) {
+    fn claim(&mut self, claim: Claim, serving: impl FnOnce() -> BTreeSet<SocketAddr>) {
         self.claims.push(claim);
         if let (address, Protocol::Udp, port) = claim {
             self.udp.insert((address, port), serving());
@@ -152,16 +156,17 @@ impl Part {
 
     fn add_service(
         &mut self,
-        cluster_ip: Ipv4Addr,
+        cluster_ip: IpAddr,
         here: Place<'_>,
         (name, service, port): (&ObjectName, &Service, &ServicePort),
         slices: &[&Slice],
     ) {
         let title = format!("{}/{}/{}/{}", name.0, name.1, port.protocol.name(), port.port);
+        let family = Family::of(cluster_ip);
+        let outside = || of_family(family, &service.external_addresses);
         let all = endpoints(slices, port, TrafficPolicy::Cluster, here);
         if all.is_empty() {
-            let external = service.external_addresses.iter();
-            self.refused.extend(external.map(|it| (*it, port.protocol, port.port)));
+            self.refused.extend(outside().map(|it| (it, port.protocol, port.port)));
             return; // The cluster's address is refused with its whole network.
         }
         let balance = |policy, source, inside| Balance {
@@ -177,7 +182,7 @@ impl Part {
         let internal = balance(service.internal_policy, Source::Kept, None);
         let internal = self.add_chain(format!("service-{title}"), internal);
         self.addresses.push(((cluster_ip, port.protocol, port.port), internal.clone()));
-        if port.node_port.is_none() && service.external_addresses.is_empty() {
+        if port.node_port.is_none() && outside().next().is_none() {
             return;
         }
         let external = match (service.external_policy, service.internal_policy) {
@@ -194,12 +199,15 @@ impl Part {
             }
         };
         let chain = self.add_chain(format!("external-{title}"), external);
-        for address in &service.external_addresses {
-            self.addresses.push(((*address, port.protocol, port.port), chain.clone()));
+        for address in outside() {
+            self.addresses.push(((address, port.protocol, port.port), chain.clone()));
         }
         if let Some((addresses, ranges)) = &service.guarded {
-            let guarded =
-                addresses.iter().map(|it| ((*it, port.protocol, port.port), ranges.clone()));
+            // Those of the other family let nobody in here.
+            let ranges: Vec<Cidr> =
+                ranges.iter().copied().filter(|it| it.family() == family).collect();
+            let guarded = of_family(family, addresses)
+                .map(|it| ((it, port.protocol, port.port), ranges.clone()));
             self.guarded.extend(guarded);
         }
         if let Some(node_port) = port.node_port {
@@ -207,8 +215,14 @@ impl Part {
         }
     }
 
-    fn add_host_port(&mut self, pod: Ipv4Addr, port: &MappedPort) {
-        let endpoint = SocketAddrV4::new(pod, port.pod_port);
+    fn add_host_port(&mut self, pod: IpAddr, port: &MappedPort) {
+        // IPv6 has no `route_localnet`: nothing leaves its loopback.
+        let leads_here =
+            |it: IpAddr| Family::of(pod).has(it) && !(it.is_ipv6() && it.is_loopback());
+        if !port.host_address.is_none_or(leads_here) {
+            return;
+        }
+        let endpoint = SocketAddr::new(pod, port.pod_port);
         let balance = Balance {
             protocol: port.protocol,
             endpoints: vec![endpoint],
@@ -221,9 +235,10 @@ impl Part {
         let name = format!("host-{at}/{}/{}", port.protocol.name(), port.host_port);
         let chain = self.add_chain(name, balance);
         // Not the rest of loopback: a resolver of the host listens on `127.0.0.53`, whatever port 53 of a pod is.
-        let single = address.unwrap_or(Ipv4Addr::LOCALHOST);
-        self.claim((Some(single), port.protocol, port.host_port), || [endpoint].into());
-        self.host_ports.push(((single, port.protocol, port.host_port), chain.clone()));
+        if let Some(single) = address.or(pod.is_ipv4().then_some(Ipv4Addr::LOCALHOST.into())) {
+            self.claim((Some(single), port.protocol, port.host_port), || [endpoint].into());
+            self.host_ports.push(((single, port.protocol, port.host_port), chain.clone()));
+        }
         if address.is_none() {
             self.claim((None, port.protocol, port.host_port), || [endpoint].into());
             self.node_ports.push(((port.protocol, port.host_port), chain));
@@ -260,6 +275,15 @@ impl Ruleset {
         }
     }
 
+    pub fn family(&self) -> Family {
+        self.pod_cidr.family()
+    }
+
+    /// The nameserver's address, if it is of these rules' family.
+    pub fn nameserver(&self) -> Option<Ipv4Addr> {
+        Some(self.dns_address).filter(|it| self.family().has(*it))
+    }
+
     /// What the part claims is its own from here on.
     fn take(&mut self, part: &Part) {
         self.chains.extend(part.chains.iter().cloned());
@@ -284,6 +308,10 @@ impl Ruleset {
     }
 }
 
+fn of_family(family: Family, all: &BTreeSet<IpAddr>) -> impl Iterator<Item = IpAddr> {
+    all.iter().copied().filter(move |it| family.has(*it))
+}
+
 /// Where this host is.
 #[derive(Debug, Clone, Copy)]
 struct Place<'a> {
@@ -297,7 +325,7 @@ fn endpoints(
     port: &ServicePort,
     policy: TrafficPolicy,
     here: Place<'_>,
-) -> Vec<SocketAddrV4> {
+) -> Vec<SocketAddr> {
     let is_near = |it: &Endpoint| match policy {
         TrafficPolicy::Cluster => true,
         TrafficPolicy::Local => it.node.as_deref() == Some(here.node),
@@ -357,13 +385,13 @@ fn sockets(
     slices: &[&Slice],
     port: &ServicePort,
     is_wanted: impl Fn(&Endpoint) -> bool,
-) -> BTreeSet<SocketAddrV4> {
+) -> BTreeSet<SocketAddr> {
     let mut out = BTreeSet::new();
     for slice in slices {
         let ports = slice.ports.iter();
         for ours in ports.filter(|it| it.name == port.name && it.protocol == port.protocol) {
             let wanted = slice.endpoints.iter().filter(|it| is_wanted(it));
-            out.extend(wanted.map(|it| SocketAddrV4::new(it.address, ours.port)));
+            out.extend(wanted.map(|it| SocketAddr::new(it.address, ours.port)));
         }
     }
     out
@@ -412,7 +440,8 @@ impl fmt::Display for Ruleset {
             }
             writeln!(f)?;
         }
-        write!(f, "{} refused otherwise, but {}", self.service_cidr, self.dns_address)
+        write!(f, "{} refused otherwise", self.service_cidr)?;
+        self.nameserver().map_or(Ok(()), |it| write!(f, ", but {it}"))
     }
 }
 

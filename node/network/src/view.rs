@@ -1,12 +1,12 @@
 //! The services, endpoints and nodes that this host knows of: what rules, DNS answers and environments are made of.
 //!
 //! Pure. Reads the few fields that matter out of the API's JSON and keeps nothing else. A service with a field that
-//! cannot be read is left out with a reason instead of half served. IPv4 only: other families are skipped.
+//! cannot be read is left out with a reason instead of half served. What is of IPv6 is skipped, unless the cluster is dual-stack.
 //!
 //! Reference: kubernetes pkg/proxy/endpointslicecache.go and topology.go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, Feed};
 use serde::Deserialize;
@@ -37,20 +37,21 @@ pub struct View {
     complete: BTreeSet<Feed>,
     index: Index,
     forwarders: Forwarders,
+    has_ipv6: bool,
 }
 
 /// How a service's name is answered and where its traffic goes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
-    /// Absent for headless services and external names.
-    pub cluster_ip: Option<Ipv4Addr>,
+    /// One of each of its families, the first one first; none for headless services and external names.
+    pub cluster_ips: Vec<IpAddr>,
     pub external_name: Option<String>,
     pub ports: Vec<ServicePort>,
     /// `externalIPs` and the load balancer's addresses.
-    pub external_addresses: BTreeSet<Ipv4Addr>,
+    pub external_addresses: BTreeSet<IpAddr>,
     /// The load balancer's addresses among them, if not everybody may use these, and who may
     /// (`loadBalancerSourceRanges`).
-    pub guarded: Option<(BTreeSet<Ipv4Addr>, Vec<Cidr>)>,
+    pub guarded: Option<(BTreeSet<IpAddr>, Vec<Cidr>)>,
     /// The node that answers for the load balancer's addresses, and these.
     pub announced: Option<(String, BTreeSet<IpAddr>)>,
     /// Where every node says how many ready endpoints it has.
@@ -65,7 +66,11 @@ pub struct Service {
 
 impl Service {
     pub fn is_headless(&self) -> bool {
-        self.cluster_ip.is_none() && self.external_name.is_none()
+        self.cluster_ips.is_empty() && self.external_name.is_none()
+    }
+
+    pub fn cluster_ip(&self, family: Family) -> Option<IpAddr> {
+        self.cluster_ips.iter().copied().find(|it| family.has(*it))
     }
 }
 
@@ -100,6 +105,8 @@ pub enum TrafficPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     pub service: ObjectName,
+    /// Of all its endpoints.
+    pub family: Family,
     pub ports: Vec<SlicePort>,
     pub endpoints: Vec<Endpoint>,
 }
@@ -113,7 +120,7 @@ pub struct SlicePort {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Endpoint {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub hostname: Option<String>,
     pub node: Option<String>,
     pub ready: bool,
@@ -136,6 +143,11 @@ pub struct NodeNetwork {
 }
 
 impl View {
+    /// That of a cluster with both families.
+    pub fn dual_stack() -> Self {
+        Self { has_ipv6: true, ..Self::default() }
+    }
+
     /// From here on what is named counts, until `complete`.
     pub fn begin(&mut self, feed: Feed) {
         self.anew.insert(feed, BTreeSet::new());
@@ -159,12 +171,17 @@ impl View {
         match feed {
             Feed::Services => {
                 let read = object.map_or(Ok(None), service).map_err(failed);
+                let is_served = |it: &Service| {
+                    self.has_ipv6 || it.cluster_ips.first().is_none_or(IpAddr::is_ipv4)
+                };
+                let read = read.map(|it| it.filter(is_served));
                 let is_dns = name.0 == "kube-system" && name.1 == "kube-dns";
                 put(read, |it| self.put_service(name, it))?;
                 object.filter(|_| is_dns).map_or(Ok(()), |it| self.read_forwarders(it))
             }
             Feed::EndpointSlices => {
                 let read = object.map_or(Ok(None), |it| slice(&name.0, it)).map_err(failed);
+                let read = read.map(|it| it.filter(|it| self.has_ipv6 || it.family == Family::V4));
                 put(read, |it| self.put_slice(name, it))
             }
             Feed::Nodes => put(object.map_or(Ok(None), node).map_err(failed), |it| {
@@ -275,7 +292,7 @@ impl View {
     }
 
     /// The services that have the address, as their own or an endpoint's; some of them more than once.
-    pub fn services_at(&self, address: Ipv4Addr) -> impl Iterator<Item = (&ObjectName, &Service)> {
+    pub fn services_at(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectName, &Service)> {
         let names = self.index.addresses.get(&address).into_iter().flatten();
         names.filter_map(|it| self.services.get_key_value(&**it))
     }
@@ -338,6 +355,8 @@ struct ServiceSpec {
     r#type: String,
     #[serde(rename = "clusterIP")]
     cluster_ip: String,
+    #[serde(rename = "clusterIPs")]
+    cluster_ips: Vec<String>,
     external_name: String,
     #[serde(rename = "externalIPs")]
     external_ips: Vec<String>,
@@ -386,8 +405,13 @@ fn service(object: &Value) -> Result<Option<Service>, String> {
         |text: &str| if text == "Local" { TrafficPolicy::Local } else { TrafficPolicy::Cluster };
     let has_other_proxy = metadata.labels.contains_key("service.kubernetes.io/service-proxy-name");
     let is_external_name = spec.r#type == "ExternalName";
+    let texts = if spec.cluster_ips.is_empty() { vec![spec.cluster_ip] } else { spec.cluster_ips };
     let mut out = Service {
-        cluster_ip: spec.cluster_ip.parse().ok().filter(|_| !is_external_name),
+        cluster_ips: texts
+            .iter()
+            .filter(|_| !is_external_name)
+            .filter_map(|it| it.parse().ok())
+            .collect(),
         external_name: is_external_name.then_some(spec.external_name),
         affinity: match spec.session_affinity.as_str() {
             "ClientIP" => {
@@ -404,22 +428,16 @@ fn service(object: &Value) -> Result<Option<Service>, String> {
         has_other_proxy,
         ..Service::default()
     };
-    if out.cluster_ip.is_none() && spec.cluster_ip.contains(':') {
-        return Ok(None); // An IPv6 service: this host's pods have no such addresses.
-    }
     // `Proxy`: the load balancer wants to see this traffic too, so nodes leave the address alone.
     let ingress = status.load_balancer.ingress.iter().filter(|it| it.ip_mode != "Proxy");
-    let balanced: BTreeSet<Ipv4Addr> =
-        ingress.clone().filter_map(|it| it.ip.parse().ok()).collect();
+    let balanced: BTreeSet<IpAddr> = ingress.filter_map(|it| it.ip.parse().ok()).collect();
     let externals = spec.external_ips.iter().filter_map(|it| it.parse().ok());
     out.external_addresses = externals.chain(balanced.iter().copied()).collect();
     let announcer = metadata.annotations.remove(ANNOUNCED_BY_ANNOTATION);
-    out.announced = announcer.map(|it| (it, ingress.filter_map(|it| it.ip.parse().ok()).collect()));
+    out.announced = announcer.map(|it| (it, balanced.clone()));
     let ranges = spec.load_balancer_source_ranges;
     if !ranges.is_empty() && !balanced.is_empty() {
-        // Those of IPv6 let nobody in here.
-        let ranges =
-            ranges.iter().filter_map(|it| Cidr::parse_of(Family::V4, it.trim()).ok()).collect();
+        let ranges = ranges.iter().filter_map(|it| it.trim().parse().ok()).collect();
         out.guarded = Some((balanced, ranges));
     }
     for port in spec.ports {
@@ -489,9 +507,10 @@ fn slice(namespace: &str, object: &Value) -> Result<Option<Slice>, String> {
     let Some(service) = object.metadata.labels.get("kubernetes.io/service-name") else {
         return Ok(None); // It belongs to no service, so nothing is sent to it.
     };
-    if object.address_type != "IPv4" {
+    let Some(family) = Family::BOTH.into_iter().find(|it| it.to_string() == object.address_type)
+    else {
         return Ok(None);
-    }
+    };
     let mut ports = Vec::new();
     for port in object.ports.unwrap_or_default() {
         let protocol = protocol(port.protocol.as_deref())?;
@@ -500,8 +519,9 @@ fn slice(namespace: &str, object: &Value) -> Result<Option<Slice>, String> {
         ports.push(SlicePort { name: port.name.unwrap_or_default(), protocol, port: number });
     }
     let endpoints = object.endpoints.unwrap_or_default();
-    let endpoints = endpoints.into_iter().filter_map(endpoint).collect();
-    Ok(Some(Slice { service: (namespace.to_owned(), service.clone()), ports, endpoints }))
+    let endpoints =
+        endpoints.into_iter().filter_map(endpoint).filter(|it| family.has(it.address)).collect();
+    Ok(Some(Slice { service: (namespace.to_owned(), service.clone()), family, ports, endpoints }))
 }
 
 /// Absent conditions mean ready, and serving as ready, by the API's definition.
@@ -569,91 +589,4 @@ fn node(object: &Value) -> Result<Option<NodeNetwork>, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn name(text: &str) -> ObjectName {
-        ("default".to_owned(), text.to_owned())
-    }
-
-    #[test]
-    fn what_a_new_listing_does_not_name_is_gone() {
-        let mut view = View::default();
-        let object = json!({"spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 80}]}});
-        for feed in [Feed::Services, Feed::EndpointSlices] {
-            view.begin(feed);
-        }
-        view.change(Feed::Services, name("a"), Some(&object)).unwrap();
-        view.change(Feed::Services, name("b"), Some(&object)).unwrap();
-        view.complete(Feed::Services);
-        assert!(!view.is_complete());
-        view.complete(Feed::EndpointSlices);
-        assert!(view.is_complete());
-        view.change(Feed::Services, name("c"), Some(&object)).unwrap();
-        view.begin(Feed::Services);
-        view.change(Feed::Services, name("b"), Some(&object)).unwrap();
-        assert_eq!(view.services().count(), 3, "nothing is forgotten before the listing is whole");
-        view.complete(Feed::Services);
-        let left: Vec<_> = view.services().map(|(it, _)| it.1.as_str()).collect();
-        assert_eq!(left, ["b"]);
-    }
-
-    #[test]
-    fn an_object_that_cannot_be_read_is_absent_and_named() {
-        let mut view = View::default();
-        let good = json!({"spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 80}]}});
-        let bad = json!({"spec": {"ports": [{"port": 80, "protocol": "QUIC"}]}});
-        view.change(Feed::Services, name("a"), Some(&good)).unwrap();
-        let error = view.change(Feed::Services, name("a"), Some(&bad)).unwrap_err();
-        assert_eq!(error, "default/a: the protocol `QUIC` is not known");
-        assert_eq!(view.services().count(), 0);
-    }
-
-    #[test]
-    fn headless_external_and_plain_services_are_told_apart() {
-        let read = |spec: Value| service(&json!({ "spec": spec })).unwrap();
-        assert!(read(json!({"clusterIP": "None"})).unwrap().is_headless());
-        let external = read(json!({"type": "ExternalName", "externalName": "a.example"})).unwrap();
-        assert_eq!(external.external_name.as_deref(), Some("a.example"));
-        assert!(!external.is_headless());
-        assert_eq!(read(json!({"clusterIP": "fd00::7"})), None);
-    }
-
-    #[test]
-    fn a_load_balancers_address_is_served_here_unless_it_proxies() {
-        let ingress = json!([
-            {"ip": "192.0.2.1"},
-            {"ip": "192.0.2.2", "ipMode": "VIP"},
-            {"ip": "192.0.2.3", "ipMode": "Proxy"},
-            {"hostname": "lb.example"},
-        ]);
-        let object = json!({
-            "spec": {"clusterIP": "10.96.0.7", "externalIPs": ["192.0.2.9"]},
-            "status": {"loadBalancer": {"ingress": ingress}},
-        });
-        let read = service(&object).unwrap().unwrap().external_addresses;
-        let last: Vec<u8> = read.iter().map(|it| it.octets()[3]).collect();
-        assert_eq!(last, [1, 2, 9]);
-    }
-
-    #[test]
-    fn absent_conditions_mean_ready() {
-        let object = json!({
-            "metadata": {"labels": {"kubernetes.io/service-name": "web"}},
-            "addressType": "IPv4",
-            "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}, {"name": "all"}],
-            "endpoints": [
-                {"addresses": ["10.244.0.2"]},
-                {"addresses": ["10.244.0.3"], "conditions": {"ready": false, "serving": true, "terminating": true}},
-            ],
-        });
-        let slice = slice("default", &object).unwrap().unwrap();
-        assert_eq!(slice.service, name("web"));
-        assert_eq!(slice.ports.len(), 1);
-        let states: Vec<_> =
-            slice.endpoints.iter().map(|it| (it.ready, it.serving, it.terminating)).collect();
-        assert_eq!(states, [(true, true, false), (false, true, true)]);
-    }
-}
+mod tests;

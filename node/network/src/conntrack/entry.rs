@@ -2,8 +2,9 @@
 //!
 //! Numbers are those of linux/netfilter/nfnetlink_conntrack.h; addresses and ports are big-endian.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
+use crate::cidr::octets;
 use crate::ipam::Protocol;
 use crate::nft::message::{Attributes, attributes};
 
@@ -14,22 +15,25 @@ const ZONE: u16 = 18; // CTA_ZONE
 const ADDRESSES: u16 = 1; // CTA_TUPLE_IP
 const PORTS: u16 = 2; // CTA_TUPLE_PROTO
 const TUPLE_ZONE: u16 = 3; // CTA_TUPLE_ZONE
+/// CTA_IP_V4_SRC; the destination's number follows it, and both of IPv6 these.
+const SOURCE_V4: u16 = 1;
+const SOURCE_V6: u16 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    pub client: SocketAddrV4,
+    pub client: SocketAddr,
     /// Before any translation.
-    pub sent_to: SocketAddrV4,
+    pub sent_to: SocketAddr,
     /// Who the answers come from: the endpoint, or `sent_to` where nothing was translated.
-    pub answered_by: SocketAddrV4,
+    pub answered_by: SocketAddr,
     /// Tells the entry from a later one between the same two.
     id: [u8; 4],
 }
 
 /// Both sides of one direction.
 struct Tuple {
-    source: SocketAddrV4,
-    destination: SocketAddrV4,
+    source: SocketAddr,
+    destination: SocketAddr,
 }
 
 impl Entry {
@@ -54,8 +58,9 @@ impl Entry {
     pub fn write(&self, into: &mut Attributes<'_>) {
         into.nested(ORIGINAL, |it| {
             it.nested(ADDRESSES, |it| {
-                it.bytes(1, &self.client.ip().octets());
-                it.bytes(2, &self.sent_to.ip().octets());
+                let source = if self.client.is_ipv4() { SOURCE_V4 } else { SOURCE_V6 };
+                it.bytes(source, &octets(self.client.ip()));
+                it.bytes(source + 1, &octets(self.sent_to.ip()));
             });
             it.nested(PORTS, |it| {
                 it.bytes(1, &[Protocol::Udp.number()]);
@@ -76,12 +81,17 @@ impl Tuple {
         if find(&ports, 1)? != [Protocol::Udp.number()] || find(bytes, TUPLE_ZONE).is_some() {
             return None;
         }
-        let side = |kind: u16| {
-            let address: [u8; 4] = find(&addresses, kind)?.try_into().ok()?;
-            let port: [u8; 2] = find(&ports, kind + 1)?.try_into().ok()?;
-            Some(SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)))
+        let side = |nth: u16| {
+            let address = match find(&addresses, SOURCE_V4 + nth) {
+                Some(it) => IpAddr::from(<[u8; 4]>::try_from(it).ok()?),
+                None => {
+                    IpAddr::from(<[u8; 16]>::try_from(find(&addresses, SOURCE_V6 + nth)?).ok()?)
+                }
+            };
+            let port: [u8; 2] = find(&ports, 2 + nth)?.try_into().ok()?;
+            Some(SocketAddr::new(address, u16::from_be_bytes(port)))
         };
-        Some(Self { source: side(1)?, destination: side(2)? })
+        Some(Self { source: side(0)?, destination: side(1)? })
     }
 }
 

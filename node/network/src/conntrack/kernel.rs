@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
 use super::Fronts;
 use super::entry::Entry;
+use crate::cidr::Family;
 use crate::nft::message::{self, CONNTRACK, DUMP};
 
 const GET: u16 = 1; // IPCTNL_MSG_CT_GET
@@ -28,10 +29,14 @@ pub enum ConntrackError {
 }
 
 /// Deletes the entries that are stale behind these fronts; says how many.
-pub fn clear(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<usize, ConntrackError> {
+pub fn clear(
+    family: Family,
+    fronts: &Fronts,
+    own: &BTreeSet<IpAddr>,
+) -> Result<usize, ConntrackError> {
     let mut n_cleared = 0;
     for _ in 0..LOOKS_MAX {
-        let found = find(fronts, own)?;
+        let found = find(family, fronts, own)?;
         found.chunks(DELETIONS_PER_SEND).try_for_each(delete)?;
         n_cleared += found.len();
         if found.len() < FOUND_MAX {
@@ -42,9 +47,13 @@ pub fn clear(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<usize, Conntra
 }
 
 /// The first stale entries of a dump. What the kernel has still to say is dropped with the socket.
-fn find(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<Vec<Entry>, ConntrackError> {
+fn find(
+    family: Family,
+    fronts: &Fronts,
+    own: &BTreeSet<IpAddr>,
+) -> Result<Vec<Entry>, ConntrackError> {
     let socket = open()?;
-    let request = message::single((CONNTRACK, GET), DUMP, |_| {});
+    let request = message::single(family, (CONNTRACK, GET), DUMP, |_| {});
     socket.send(&request, 0).map_err(ConntrackError::Socket)?;
     let mut out = Vec::new();
     loop {
@@ -60,7 +69,9 @@ fn find(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<Vec<Entry>, Conntra
 
 /// The kernel works through the messages before `send` returns, and reports only what went wrong.
 fn delete(entries: &[Entry]) -> Result<(), ConntrackError> {
-    let request = |it: &Entry| message::single((CONNTRACK, DELETE), 0, |into| it.write(into));
+    let request = |it: &Entry| {
+        message::single(Family::of(it.client.ip()), (CONNTRACK, DELETE), 0, |into| it.write(into))
+    };
     let requests: Vec<u8> = entries.iter().flat_map(request).collect();
     let socket = open()?;
     socket.send(&requests, 0).map_err(ConntrackError::Socket)?;
@@ -95,7 +106,7 @@ fn open() -> Result<Socket, ConntrackError> {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::net::{SocketAddrV4, UdpSocket};
+    use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
     use std::time::Duration;
 
     use serde_json::json;
@@ -158,10 +169,14 @@ mod tests {
             let now = lead_to(new);
             meets(old, b"still there");
             let own = BTreeSet::new();
-            assert_eq!(clear(&now.touched_since(&now), &own).unwrap(), 0, "nothing is touched");
-            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 1);
+            assert_eq!(
+                clear(Family::V4, &now.touched_since(&now), &own).unwrap(),
+                0,
+                "nothing is touched"
+            );
+            assert_eq!(clear(Family::V4, &now.touched_since(&before), &own).unwrap(), 1);
             meets(new, b"moved");
-            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 0);
+            assert_eq!(clear(Family::V4, &now.touched_since(&before), &own).unwrap(), 0);
         });
     }
 }

@@ -4,12 +4,12 @@
 //! without the asked type is "no data", never "no such name": resolvers would stop looking for its other types.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::cidr::{Cidr, ipv4};
+use crate::cidr::Cidr;
 use crate::ipam::Protocol;
 use crate::view::{Endpoint, ObjectName, Service, View};
 
@@ -27,6 +27,7 @@ pub struct Zone {
     /// Lower case, from the front.
     labels: Vec<String>,
     service_cidr: Cidr,
+    service_cidr6: Option<Cidr>,
 }
 
 /// What is to be said.
@@ -62,7 +63,12 @@ impl Zone {
         if labels.is_empty() {
             return Err("the cluster's domain may not be the root".to_owned());
         }
-        Ok(Self { domain, labels, service_cidr })
+        Ok(Self { domain, labels, service_cidr, service_cidr6: None })
+    }
+
+    /// The same where services have this network of IPv6 as well, if any.
+    pub fn with_ipv6(self, service_cidr6: Option<Cidr>) -> Self {
+        Self { service_cidr6, ..self }
     }
 
     /// Follows external names through the zone: stub resolvers do not ask again (RFC 1034, 4.3.2, step 3a).
@@ -117,7 +123,7 @@ impl Zone {
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, server)])
             }
             [] | ["svc"] | ["pod"] | ["dns"] => Answer::NoData,
-            ["ns", "dns"] => addresses(name, kind, self.service_cidr.nth(DNS_INDEX).and_then(ipv4)),
+            ["ns", "dns"] => addresses(name, kind, self.service_cidr.nth(DNS_INDEX)),
             ["dns-version"] if kind == RecordType::TXT => {
                 let text = TXT::new(vec!["1.1.0".to_owned()]);
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(text))])
@@ -127,10 +133,12 @@ impl Zone {
                 let known = view.services_in(namespace).next().is_some();
                 if known { Answer::NoData } else { Answer::NoSuchName }
             }
-            [pod, _, "pod"] => match dashed(pod) {
-                Some(address) => addresses(name, kind, [address]),
-                None => Answer::NoSuchName,
-            },
+            [pod, _, "pod"] => {
+                match dashed(pod).filter(|it| it.is_ipv4() || self.service_cidr6.is_some()) {
+                    Some(address) => addresses(name, kind, [address]),
+                    None => Answer::NoSuchName,
+                }
+            }
             [front @ .., service, namespace, "svc"] => {
                 let at = ((*namespace).to_owned(), (*service).to_owned());
                 match view.service(&at.0, &at.1) {
@@ -163,7 +171,7 @@ impl Zone {
             };
         }
         let members = || members(view, at, service);
-        match (front, service.cluster_ip) {
+        match (front, service.cluster_ips.first()) {
             // Beyond the specification, but how members of StatefulSets find each other.
             ([], _) if kind == RecordType::SRV => {
                 match self.ports(view, name, (&|_: &str, _: Protocol| true, kind), (at, service)) {
@@ -173,7 +181,7 @@ impl Zone {
                     answer => answer,
                 }
             }
-            ([], Some(address)) => addresses(name, kind, [address]),
+            ([], Some(_)) => addresses(name, kind, service.cluster_ips.iter().copied()),
             ([], None) => {
                 let all = members();
                 if all.is_empty() {
@@ -190,7 +198,7 @@ impl Zone {
             ([label], _) => {
                 let all = members();
                 let found = all.iter().filter(|it| it.label == *label);
-                let found: Vec<Ipv4Addr> = found.map(|it| it.endpoint.address).collect();
+                let found: Vec<IpAddr> = found.map(|it| it.endpoint.address).collect();
                 if found.is_empty() {
                     return Answer::NoSuchName;
                 }
@@ -209,11 +217,12 @@ impl Zone {
         (at, service): (&ObjectName, &Service),
     ) -> Answer {
         // The target's label under the service (empty for itself), its address, its port.
-        let mut targets: BTreeSet<(String, Ipv4Addr, u16)> = BTreeSet::new();
-        if let Some(address) = service.cluster_ip {
+        let mut targets: BTreeSet<(String, IpAddr, u16)> = BTreeSet::new();
+        for &address in &service.cluster_ips {
             let ports = service.ports.iter().filter(|it| fits(&it.name, it.protocol));
             targets.extend(ports.map(|it| (String::new(), address, it.port)));
-        } else {
+        }
+        if service.cluster_ips.is_empty() {
             for slice in view.slices_of(at) {
                 for port in slice.ports.iter().filter(|it| fits(&it.name, it.protocol)) {
                     let served = slice.endpoints.iter().filter(|it| is_served(it, service));
@@ -227,29 +236,31 @@ impl Zone {
         if kind != RecordType::SRV && kind != RecordType::ANY {
             return Answer::NoData;
         }
-        let n = u16::try_from(targets.len()).unwrap_or(u16::MAX);
-        let (mut answers, mut additionals) = (Vec::new(), Vec::new());
-        for (label, address, port) in targets {
-            let under = [label.as_str(), at.1.as_str(), at.0.as_str(), "svc"];
-            let target = self.name(&under[usize::from(label.is_empty())..]);
-            let srv = RData::SRV(SRV::new(0, (100 / n).max(1), port, target.clone()));
-            answers.push(Record::from_rdata(name.clone(), TTL_SECONDS, srv));
-            additionals.push(Record::from_rdata(target, TTL_SECONDS, RData::A(A(address))));
-        }
-        // One name with several addresses, or one address with several ports.
-        answers.dedup();
-        additionals.dedup();
-        Answer::Records { answers, additionals }
+        // A name may have several addresses, and several ports.
+        let ports: BTreeSet<_> = targets.iter().map(|(label, _, port)| (label, *port)).collect();
+        let places: BTreeSet<_> =
+            targets.iter().map(|(label, address, _)| (label, *address)).collect();
+        let target = |label: &str| {
+            let under = [label, at.1.as_str(), at.0.as_str(), "svc"];
+            self.name(&under[usize::from(label.is_empty())..])
+        };
+        let weight = (100 / u16::try_from(ports.len()).unwrap_or(u16::MAX)).max(1);
+        let answers = ports.iter().map(|(label, port)| {
+            let srv = RData::SRV(SRV::new(0, weight, *port, target(label)));
+            Record::from_rdata(name.clone(), TTL_SECONDS, srv)
+        });
+        let additionals = places.iter().map(|(label, it)| address_record(target(label), *it));
+        Answer::Records { answers: answers.collect(), additionals: additionals.collect() }
     }
 
-    fn reverse(&self, view: &View, name: &Name, (address, kind): (Ipv4Addr, RecordType)) -> Answer {
+    fn reverse(&self, view: &View, name: &Name, (address, kind): (IpAddr, RecordType)) -> Answer {
         let under = |at: &ObjectName, label: Option<String>| {
             let tail = [at.1.clone(), at.0.clone(), "svc".to_owned()];
             label.into_iter().chain(tail).collect::<Vec<_>>()
         };
         let mut names: BTreeSet<Vec<String>> = BTreeSet::new();
         for (at, service) in view.services_at(address) {
-            if service.cluster_ip == Some(address) {
+            if service.cluster_ips.contains(&address) {
                 names.insert(under(at, None));
             }
             let endpoints = view.slices_of(at).flat_map(|it| &it.endpoints);
@@ -257,7 +268,8 @@ impl Zone {
             names.extend(served.map(|it| under(at, Some(label_of(it)))));
         }
         if names.is_empty() {
-            let ours = self.service_cidr.contains(address);
+            let ours = self.service_cidr.contains(address)
+                || self.service_cidr6.is_some_and(|it| it.contains(address));
             return if ours { Answer::NoSuchName } else { Answer::Elsewhere };
         }
         if kind != RecordType::PTR && kind != RecordType::ANY {
@@ -287,17 +299,24 @@ fn records(answers: Vec<Record>) -> Answer {
     Answer::Records { answers, additionals: Vec::new() }
 }
 
-fn addresses(
-    name: &Name,
-    kind: RecordType,
-    addresses: impl IntoIterator<Item = Ipv4Addr>,
-) -> Answer {
-    if kind != RecordType::A && kind != RecordType::ANY {
+fn addresses(name: &Name, kind: RecordType, addresses: impl IntoIterator<Item = IpAddr>) -> Answer {
+    let is_asked = |it: &IpAddr| {
+        kind == RecordType::ANY
+            || kind == if it.is_ipv4() { RecordType::A } else { RecordType::AAAA }
+    };
+    let unique: BTreeSet<IpAddr> = addresses.into_iter().filter(is_asked).collect();
+    if unique.is_empty() {
         return Answer::NoData;
     }
-    let unique: BTreeSet<Ipv4Addr> = addresses.into_iter().collect();
-    let record = |it| Record::from_rdata(name.clone(), TTL_SECONDS, RData::A(A(it)));
-    records(unique.into_iter().map(record).collect())
+    records(unique.into_iter().map(|it| address_record(name.clone(), it)).collect())
+}
+
+fn address_record(name: Name, address: IpAddr) -> Record {
+    let data = match address {
+        IpAddr::V4(it) => RData::A(A(it)),
+        IpAddr::V6(it) => RData::AAAA(AAAA(it)),
+    };
+    Record::from_rdata(name, TTL_SECONDS, data)
 }
 
 fn is_served(endpoint: &Endpoint, service: &Service) -> bool {
@@ -312,20 +331,31 @@ fn members<'a>(view: &'a View, at: &'a ObjectName, service: &Service) -> Vec<Mem
 
 /// An endpoint's hostname, or its address with dashes.
 fn label_of(endpoint: &Endpoint) -> String {
-    let dashed = || endpoint.address.to_string().replace('.', "-");
+    let dashed = || {
+        let label = endpoint.address.to_string().replace(['.', ':'], "-");
+        if label.ends_with('-') { label + "0" } else { label } // No label ends with a dash.
+    };
     endpoint.hostname.clone().unwrap_or_else(dashed)
 }
 
-/// `10-244-0-2`.
-fn dashed(label: &str) -> Option<Ipv4Addr> {
-    label.replace('-', ".").parse().ok()
+/// `10-244-0-2` or `fd00-244--2`.
+fn dashed(label: &str) -> Option<IpAddr> {
+    [".", ":"].into_iter().find_map(|it| label.replace('-', it).parse().ok())
 }
 
-/// `7.0.96.10.in-addr.arpa`.
-fn address_of(labels: &[String]) -> Option<Ipv4Addr> {
-    let digits = labels.strip_suffix(&["in-addr".to_owned(), "arpa".to_owned()])?;
-    let forward: Vec<&str> = digits.iter().rev().map(String::as_str).collect();
-    forward.join(".").parse().ok()
+/// `7.0.96.10.in-addr.arpa`, or all 32 hexadecimal digits and `ip6.arpa` (RFC 3596, 2.5).
+fn address_of(labels: &[String]) -> Option<IpAddr> {
+    let forward: Vec<&str> = labels.iter().rev().map(String::as_str).collect();
+    match forward.as_slice() {
+        ["arpa", "in-addr", digits @ ..] => digits.join(".").parse().ok().map(IpAddr::V4),
+        ["arpa", "ip6", digits @ ..]
+            if digits.len() == 32 && digits.iter().all(|it| it.len() == 1) =>
+        {
+            let groups: Vec<String> = digits.chunks(4).map(<[&str]>::concat).collect();
+            groups.join(":").parse().ok().map(IpAddr::V6)
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The entries of a VXLAN device: which hardware address a hop has, and on which host that one is.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE};
 use netlink_packet_route::neighbour::{
@@ -10,13 +10,14 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::LinkError;
-use super::route::Route;
+use super::route::{Route, address_family};
+use crate::cidr::{Family, ipv4};
 
 /// One entry; both live in the kernel's neighbour tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FarEnd {
-    /// In the table of addresses (what ARP would find out).
-    Hop { address: Ipv4Addr, hardware: [u8; 6] },
+    /// In the table of addresses (what ARP or NDP would find out).
+    Hop { address: IpAddr, hardware: [u8; 6] },
     /// In the device's forwarding table.
     Host { hardware: [u8; 6], address: Ipv4Addr },
 }
@@ -24,15 +25,22 @@ pub(super) enum FarEnd {
 impl FarEnd {
     fn message(&self, device: u32) -> NeighbourMessage {
         let mut message = NeighbourMessage::default();
-        let (Self::Hop { address, hardware } | Self::Host { hardware, address }) = self;
+        let (address, hardware) = match *self {
+            Self::Hop { address, hardware } => (address, hardware),
+            Self::Host { hardware, address } => (address.into(), hardware),
+        };
         (message.header.family, message.header.flags) = match self {
-            Self::Hop { .. } => (AddressFamily::Inet, NeighbourFlags::empty()),
+            Self::Hop { .. } => (address_family(Family::of(address)), NeighbourFlags::empty()),
             Self::Host { .. } => (AddressFamily::Bridge, NeighbourFlags::Own),
         };
         message.header.ifindex = device;
         message.header.state = NeighbourState::Permanent;
+        let address = match address {
+            IpAddr::V4(it) => NeighbourAddress::Inet(it),
+            IpAddr::V6(it) => NeighbourAddress::Inet6(it),
+        };
         message.attributes = vec![
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(*address)),
+            NeighbourAttribute::Destination(address),
             NeighbourAttribute::LinkLayerAddress(hardware.to_vec()),
         ];
         message
@@ -40,10 +48,11 @@ impl FarEnd {
 
     fn read(message: &NeighbourMessage) -> Option<Self> {
         let address = message.attributes.iter().find_map(|it| match it {
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(it)) => Some(*it),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(it)) => Some(IpAddr::V4(*it)),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(it)) => Some(IpAddr::V6(*it)),
             // In the bridge's family the kernel does not say what kind of address it is.
             NeighbourAttribute::Destination(NeighbourAddress::Other(it)) => {
-                <[u8; 4]>::try_from(it.as_slice()).ok().map(Ipv4Addr::from)
+                <[u8; 4]>::try_from(it.as_slice()).ok().map(IpAddr::from)
             }
             _ => None,
         })?;
@@ -52,8 +61,8 @@ impl FarEnd {
             _ => None,
         })?;
         match message.header.family {
-            AddressFamily::Inet => Some(Self::Hop { address, hardware }),
-            AddressFamily::Bridge => Some(Self::Host { hardware, address }),
+            AddressFamily::Inet | AddressFamily::Inet6 => Some(Self::Hop { address, hardware }),
+            AddressFamily::Bridge => Some(Self::Host { hardware, address: ipv4(address)? }),
             _ => None,
         }
     }
@@ -63,7 +72,7 @@ impl Route {
     /// All entries of the device that somebody wrote; what the kernel noted itself is left out.
     pub(super) fn far_ends(&mut self, device: u32) -> Result<BTreeSet<FarEnd>, LinkError> {
         let mut out = BTreeSet::new();
-        for family in [AddressFamily::Inet, AddressFamily::Bridge] {
+        for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
             let mut request = NeighbourMessage::default();
             request.header.family = family;
             let request = RouteNetlinkMessage::GetNeighbour(request);

@@ -1,6 +1,6 @@
 //! The kernel's route socket: one request, its answers, and the few messages that this crate sends.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
@@ -18,7 +18,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
 use super::LinkError;
-use crate::cidr::{Cidr, Family, ipv4};
+use crate::cidr::{Cidr, Family};
 use crate::names::Names;
 
 pub(super) fn link(attributes: Vec<LinkAttribute>) -> LinkMessage {
@@ -92,12 +92,6 @@ impl Route {
             _ => None,
         });
         Ok(found.collect())
-    }
-
-    /// Those of IPv4.
-    pub(super) fn addresses(&mut self) -> Result<Vec<(u32, Ipv4Addr, u8)>, LinkError> {
-        let all = self.addresses_of(Family::V4)?.into_iter();
-        Ok(all.filter_map(|(link, address, len)| Some((link, ipv4(address)?, len))).collect())
     }
 
     /// Each with its link and the length of its prefix. None where the kernel has not the family.

@@ -1,7 +1,7 @@
 //! Keeps what load balancers need of this node: their addresses on its links, and the ports of their health checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use futures::stream::FuturesUnordered;
 use kactor_drivers::error::chain;
 use kactor_runtime::env::{Lane, TaskHandle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use super::{Network, RETRY_MAX, RETRY_MIN};
 use crate::balancers;
+use crate::cidr::Family;
 use crate::links::announced::{self, Announced};
 
 /// A link that goes down takes its addresses along, and nobody tells.
@@ -22,6 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(15);
 /// The first word to the neighbours may be lost, or come before the last node's address is gone.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const CONNECTIONS_MAX: usize = 16;
+const BACKLOG: u32 = 128;
 const REQUEST_BYTES_MAX: usize = 8192;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,7 +43,7 @@ impl Balancing {
 
 impl Network {
     pub(super) async fn keep_announced(self: Arc<Self>) {
-        let mut held: Option<BTreeSet<Ipv4Addr>> = None;
+        let mut held: Option<BTreeSet<IpAddr>> = None;
         let mut fresh: Vec<Announced> = Vec::new();
         let mut retry = RETRY_MIN;
         let mut looked = self.env.monotonic();
@@ -59,8 +61,7 @@ impl Network {
                 if !view.is_complete() || !view.has_all_nodes() {
                     continue; // What an earlier run announced may still be wanted.
                 }
-                let all = balancers::announced(&view, &self.config.node_name);
-                all.into_iter().filter_map(crate::cidr::ipv4).collect::<BTreeSet<_>>()
+                balancers::announced(&view, &self.config.node_name)
             };
             if !is_due && held.as_ref() == Some(&wanted) {
                 continue;
@@ -90,10 +91,14 @@ impl Network {
     }
 
     pub(super) async fn keep_health_checks(self: Arc<Self>) {
-        let mut open: BTreeMap<u16, TaskHandle> = BTreeMap::new();
+        let mut open: BTreeMap<(Family, u16), TaskHandle> = BTreeMap::new();
         loop {
             self.balancing.health.notified().await;
-            let wanted: BTreeSet<u16> = balancers::health_ports(&self.view()).into_keys().collect();
+            let ports: Vec<u16> = balancers::health_ports(&self.view()).into_keys().collect();
+            let on_each =
+                |family: &Family| ports.iter().map(|it| (*family, *it)).collect::<Vec<_>>();
+            let wanted: BTreeSet<(Family, u16)> =
+                self.families().iter().flat_map(on_each).collect();
             open.retain(|port, task| {
                 let stays = wanted.contains(port);
                 if !stays {
@@ -108,13 +113,13 @@ impl Network {
         }
     }
 
-    async fn serve_health(self: Arc<Self>, port: u16) {
+    async fn serve_health(self: Arc<Self>, port: (Family, u16)) {
         let mut retry = RETRY_MIN;
         let listener = loop {
-            match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+            match listen(port) {
                 Ok(it) => break it,
                 Err(error) => {
-                    tracing::warn!(port, %error, "a service's health check cannot be answered");
+                    tracing::warn!(port = port.1, family = %port.0, %error, "a service's health check cannot be answered");
                 }
             }
             self.env.sleep(retry).await;
@@ -133,7 +138,7 @@ impl Network {
         }
     }
 
-    async fn answer_within_time(&self, stream: TcpStream, port: u16) {
+    async fn answer_within_time(&self, stream: TcpStream, port: (Family, u16)) {
         tokio::select! { biased;
             // A client that is gone needs no answer.
             _ = self.answer_health(stream, port) => {}
@@ -142,7 +147,11 @@ impl Network {
     }
 
     /// Whatever is asked for, the answer is the same.
-    async fn answer_health(&self, mut stream: TcpStream, port: u16) -> std::io::Result<()> {
+    async fn answer_health(
+        &self,
+        mut stream: TcpStream,
+        port: (Family, u16),
+    ) -> std::io::Result<()> {
         let mut request = Vec::new();
         let mut buffer = [0; 1024];
         while !request.windows(4).any(|it| it == b"\r\n\r\n") {
@@ -156,4 +165,20 @@ impl Network {
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await
     }
+}
+
+/// On all addresses of the family and none of the other, which has a listener of its own.
+fn listen((family, port): (Family, u16)) -> std::io::Result<TcpListener> {
+    use nix::sys::socket::{setsockopt, sockopt::Ipv6V6Only};
+    let socket = match family {
+        Family::V4 => TcpSocket::new_v4()?,
+        Family::V6 => {
+            let socket = TcpSocket::new_v6()?;
+            setsockopt(&socket, Ipv6V6Only, &true)?;
+            socket
+        }
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind((family.everything().network(), port).into())?;
+    socket.listen(BACKLOG)
 }

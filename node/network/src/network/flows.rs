@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use kactor_drivers::error::chain;
 
+use crate::cidr::Family;
 use crate::conntrack::{Fronts, kernel};
 use crate::links;
 use crate::ruleset::planner::Change;
@@ -22,11 +23,11 @@ impl Flows {
     }
 
     /// Forgets what leads to endpoints that serve no more. The nameserver's address is the host's, but serves for itself.
-    pub(super) fn clear(&mut self, dns_address: Ipv4Addr) {
+    pub(super) fn clear(&mut self, family: Family, dns_address: Ipv4Addr) {
         if self.due.is_empty() {
             return;
         }
-        match clear(&self.due, dns_address) {
+        match clear(family, &self.due, dns_address) {
             Ok(n_cleared) => {
                 tracing::debug!(n_cleared, "UDP connections to endpoints that are gone");
                 *self = Self::default();
@@ -40,8 +41,8 @@ impl Flows {
     }
 }
 
-fn clear(touched: &Fronts, dns_address: Ipv4Addr) -> Result<usize, String> {
-    let mut own = links::own_addresses().map_err(|it| chain(&it))?;
-    own.remove(&dns_address);
-    kernel::clear(touched, &own).map_err(|it| chain(&it))
+fn clear(family: Family, touched: &Fronts, dns_address: Ipv4Addr) -> Result<usize, String> {
+    let mut own = links::own_addresses(family).map_err(|it| chain(&it))?;
+    own.remove(&dns_address.into());
+    kernel::clear(family, touched, &own).map_err(|it| chain(&it))
 }

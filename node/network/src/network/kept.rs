@@ -1,5 +1,6 @@
-//! A table of ours in the kernel: written when there is news, and anew when somebody took it away.
+//! A table of ours in the kernel, one of each family: written when there is news, and anew when somebody took it away.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -7,8 +8,9 @@ use futures::future::{Either, select};
 use kactor_runtime::env::Env;
 use tokio::sync::Notify;
 
-use crate::nft;
+use crate::cidr::Family;
 use crate::nft::mark::{self, Mark};
+use crate::nft::{self, TableId};
 use crate::ruleset::Ruleset;
 
 const LOOK_EVERY: Duration = Duration::from_secs(15);
@@ -17,22 +19,24 @@ pub(super) struct Kept {
     table: String,
     /// One of its chains that always has rules.
     chain: &'static str,
-    /// As it was written; `None` before that.
-    mark: Option<Mark>,
+    /// Of those that were written, as they were then.
+    marks: BTreeMap<Family, Mark>,
     looked: Duration,
-    /// It is to be written, whether or not it is to say something else.
-    pub(super) is_lost: bool,
 }
 
 impl Kept {
     pub(super) fn new(table: &str, chain: &'static str) -> Self {
-        Self { table: table.to_owned(), chain, mark: None, looked: Duration::ZERO, is_lost: false }
+        Self { table: table.to_owned(), chain, marks: BTreeMap::new(), looked: Duration::ZERO }
     }
 
-    /// Waits until there is news or the table is lost. What `rules` need of another program's chain is looked after as well.
-    pub(super) async fn news(&mut self, env: &Env, told: &Notify, rules: Option<&Ruleset>) {
+    /// Waits until there is news or a table is lost; true then: all are to be written, whether or not they are to say something
+    /// else. What `rules` need of another program's chain is looked after as well.
+    pub(super) async fn news(&mut self, env: &Env, told: &Notify, rules: &[&Ruleset]) -> bool {
+        if self.marks.is_empty() {
+            told.notified().await;
+            return false;
+        }
         loop {
-            let Some(mark) = &self.mark else { return told.notified().await };
             let due = self.looked + LOOK_EVERY;
             let news = pin!(told.notified());
             let later = env.sleep(due.saturating_sub(env.monotonic()));
@@ -41,21 +45,34 @@ impl Kept {
             if env.monotonic() >= due {
                 self.looked = env.monotonic();
                 // What cannot be asked now is asked at the next look.
-                let is_other = mark::read(&self.table, self.chain).is_ok_and(|it| it != *mark);
-                self.is_lost = is_other || rules.is_some_and(|it| nft::let_forward(it).is_err());
-                if self.is_lost {
+                let is_other = |(family, mark): (&Family, &Mark)| {
+                    self.read(*family).is_some_and(|it| it != *mark)
+                };
+                if self.marks.iter().any(is_other)
+                    || rules.iter().any(|it| nft::let_forward(it).is_err())
+                {
                     tracing::warn!(table = self.table, "somebody changed our rules: written anew");
+                    return true;
                 }
             }
-            if has_news || self.is_lost {
-                return;
+            if has_news {
+                return false;
             }
         }
     }
 
     /// The kernel has just taken it.
-    pub(super) fn written(&mut self, env: &Env) {
-        (self.is_lost, self.looked) = (false, env.monotonic());
-        self.mark = mark::read(&self.table, self.chain).ok();
+    pub(super) fn written(&mut self, env: &Env, family: Family) {
+        self.marks.remove(&family);
+        // Else one family that changes all the time would put the look at the other off.
+        if self.marks.is_empty() {
+            self.looked = env.monotonic();
+        }
+        let mark = self.read(family);
+        self.marks.extend(mark.map(|it| (family, it)));
+    }
+
+    fn read(&self, family: Family) -> Option<Mark> {
+        mark::read(TableId { family, name: &self.table }, self.chain).ok()
     }
 }

@@ -12,7 +12,7 @@ use kactor_agent::ports::PlumbingError;
 use kactor_drivers::error::chain;
 
 use super::Network;
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, ipv4};
 use crate::cni::records::Record;
 use crate::cni::{Plugins, answer};
 use crate::ipam::Ledger;
@@ -20,11 +20,17 @@ use crate::links::{self, Bridge};
 
 impl Network {
     /// Pods that are connected keep their part in the rules over a restart.
-    pub(super) fn stand_beside(&self, plugins: &Plugins, pod_cidr: Cidr) -> Result<(), String> {
+    pub(super) fn stand_beside(
+        &self,
+        plugins: &Plugins,
+        (pod_cidr, cidr6): (Cidr, Option<Cidr>),
+    ) -> Result<(), String> {
         // Held all the while: a pod that is connected meanwhile is in the records, or waits for the ledger.
         let mut known = self.ledger();
         if known.is_none() {
-            let mut ledger = Ledger::new(pod_cidr).map_err(|it| it.to_string())?;
+            let mut ledger = Ledger::new(pod_cidr)
+                .and_then(|it| it.with_ipv6(cidr6))
+                .map_err(|it| it.to_string())?;
             let bridge = Bridge {
                 gateway: ledger.gateway(),
                 pod_cidr,
@@ -32,9 +38,12 @@ impl Network {
                 dns_address: self.dns_address,
             };
             links::set_up_services(&self.names, &bridge).map_err(|it| chain(&it))?;
+            if let Some(services) = self.service_cidr6.filter(|_| cidr6.is_some()) {
+                links::ipv6::set_up_services(&self.names, services).map_err(|it| chain(&it))?;
+            }
             for (uid, record) in plugins.connected() {
-                let Some(address) = address(&record) else { continue };
-                if let Err(error) = ledger.hold(&uid, address, record.ports) {
+                let Some(addresses) = addresses(&record) else { continue };
+                if let Err(error) = ledger.hold(&uid, addresses, record.ports) {
                     tracing::warn!(uid, %error, "a pod's host ports are not served");
                 }
             }
@@ -65,9 +74,9 @@ impl Network {
         };
         let added = self.on_blocking_lane(work).await.map_err(failed)?;
         let record = added.map_err(failed)?;
-        if let Some(address) = address(&record) {
+        if let Some(addresses) = addresses(&record) {
             // Not known before the node has its pod CIDR; then it is read from the records.
-            let held = self.ledger().as_mut().map(|it| it.hold(pod_uid, address, record.ports));
+            let held = self.ledger().as_mut().map(|it| it.hold(pod_uid, addresses, record.ports));
             held.transpose().map_err(|it| failed(it.to_string()))?;
             self.touch();
         }
@@ -100,10 +109,7 @@ impl Network {
 }
 
 /// By which services and policies know the pod.
-fn address(record: &Record) -> Option<Ipv4Addr> {
+fn addresses(record: &Record) -> Option<(Ipv4Addr, Option<IpAddr>)> {
     let all = answer::addresses(record.result.as_ref()?);
-    all.into_iter().find_map(|it| match it {
-        IpAddr::V4(it) => Some(it),
-        IpAddr::V6(_) => None,
-    })
+    Some((all.iter().copied().find_map(ipv4)?, all.into_iter().find(IpAddr::is_ipv6)))
 }

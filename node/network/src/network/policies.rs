@@ -2,7 +2,7 @@
 //! they are as closed as their policies want them.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use tokio::sync::Notify;
 
 use super::kept::Kept;
 use super::{Network, RETRY_MAX, RETRY_MIN};
-use crate::nft;
+use crate::cidr::Family;
+use crate::nft::{self, TableId};
 use crate::policies::{self, Policies, Told};
 
 /// How long a pod waits for its policies. Then it begins without: who keeps them back is a host that cannot carry them
@@ -81,41 +82,54 @@ impl Closing {
 
 impl Network {
     pub(super) async fn keep_policies(self: Arc<Self>) {
-        let mut last: Option<Policies> = None;
+        let mut last: BTreeMap<Family, Policies> = BTreeMap::new();
         let mut retry = RETRY_MIN;
         let mut kept = Kept::new(&self.names.policies, "ingress");
         loop {
-            kept.news(&self.env, &self.closing.wake, None).await;
-            let wanted = self.wanted.load(Ordering::SeqCst);
-            let rules = self.plan_policies();
-            if let Some(rules) = rules.filter(|it| kept.is_lost || last.as_ref() != Some(it)) {
-                if let Err(error) = nft::replace_policies(&self.names.policies, &rules) {
-                    let text = chain(&error);
-                    tracing::error!(%text, "network policies are not enforced on this host");
-                    self.closing.note(Some(text));
-                    self.env.sleep(retry).await;
-                    retry = (retry * 2).min(RETRY_MAX);
-                    self.closing.wake.notify_one();
-                    continue;
-                }
-                self.closing.note(None);
-                kept.written(&self.env);
-                retry = RETRY_MIN;
-                last = Some(rules);
+            if kept.news(&self.env, &self.closing.wake, &[]).await {
+                last.clear();
             }
+            let wanted = self.wanted.load(Ordering::SeqCst);
+            let mut refusal = None;
+            for &family in self.families() {
+                let rules = self.plan_policies(family);
+                let Some(rules) = rules.filter(|it| last.get(&family) != Some(it)) else {
+                    continue;
+                };
+                match nft::replace_policies(TableId { family, name: &self.names.policies }, &rules)
+                {
+                    Ok(()) => {
+                        kept.written(&self.env, family);
+                        last.insert(family, rules);
+                    }
+                    Err(error) => refusal = refusal.or(Some(chain(&error))),
+                }
+            }
+            self.closing.note(refusal.clone());
+            if let Some(text) = refusal {
+                tracing::error!(%text, "network policies are not enforced on this host");
+                self.env.sleep(retry).await;
+                retry = (retry * 2).min(RETRY_MAX);
+                self.closing.wake.notify_one();
+                continue;
+            }
+            retry = RETRY_MIN;
             self.closing.written.send_replace(wanted);
         }
     }
 
     /// `None` until everything was told: what an earlier run left stays until then.
-    fn plan_policies(&self) -> Option<Policies> {
-        let addresses: BTreeMap<String, Ipv4Addr> = {
+    fn plan_policies(&self, family: Family) -> Option<Policies> {
+        let addresses: BTreeMap<String, IpAddr> = {
             let ledger = self.ledger();
-            ledger.as_ref()?.leases().map(|(uid, it)| (uid.to_owned(), it.address)).collect()
+            let leases = ledger.as_ref()?.leases();
+            leases.filter_map(|(uid, it)| Some((uid.to_owned(), it.address_of(family)?))).collect()
         };
         let is_left = self.leaves_policies();
         let told = self.closing.told();
-        let plan = || if is_left { Policies::default() } else { policies::plan(&told, &addresses) };
+        let plan = || {
+            if is_left { Policies::default() } else { policies::plan(family, &told, &addresses) }
+        };
         told.is_complete().then(plan)
     }
 

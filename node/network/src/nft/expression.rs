@@ -1,10 +1,10 @@
 //! What rules consist of: each function is one expression of the kernel's little machine.
 //!
 //! Registers: `FIRST` holds up to 16 bytes; `word(n)` are its parts of four bytes, which keys of several fields
-//! and addresses with ports are put together in. Numbers are those of linux/netfilter/nf_tables.h.
+//! and addresses with ports are put together in; an address takes one of them, or four. Numbers are those of linux/netfilter/nf_tables.h.
 
-use super::message::{Attributes, FAMILY_IPV4};
-use crate::cidr::{Cidr, octets};
+use super::message::{Attributes, family_number};
+use crate::cidr::{Cidr, Family, octets};
 
 /// NFT_REG_1.
 pub const FIRST: u32 = 1;
@@ -36,6 +36,9 @@ pub enum Field {
     Source,
     Destination,
     DestinationPort,
+    /// Of IPv6.
+    HopLimit,
+    IcmpType,
 }
 
 /// What `connection` reads: of the packet's connection, so the same for all its packets in both directions.
@@ -70,10 +73,15 @@ pub enum Verdict<'a> {
     Return,
 }
 
-/// The expressions of one rule, in order.
-pub struct Rule<'a, 'b>(pub &'a mut Attributes<'b>);
+/// The expressions of one rule, in order, and the family of its table.
+pub struct Rule<'a, 'b>(pub &'a mut Attributes<'b>, pub Family);
 
 impl Rule<'_, '_> {
+    /// The `n`th word behind an address in `FIRST`.
+    pub fn behind_address(&self, n: u32) -> u32 {
+        word(u32::from(self.1.bits()) / 32 + n)
+    }
+
     fn add(&mut self, name: &str, body: impl FnOnce(&mut Attributes<'_>)) -> &mut Self {
         self.0.nested(ELEMENT, |it| {
             it.text(1, name);
@@ -113,12 +121,13 @@ impl Rule<'_, '_> {
 
     /// The rule ends here if the packet belongs to no connection, but for its `State`.
     pub fn connection(&mut self, what: Tracked, into: u32) -> &mut Self {
+        let source = if self.1 == Family::V4 { 19 } else { 21 }; // NFT_CT_SRC_IP, NFT_CT_SRC_IP6
         // NFT_CT_* and the tuple's direction: 0 the original one, 1 that of replies.
         let (key, direction) = match what {
             Tracked::State => (0, None),
             Tracked::Protocol => (10, None),
-            Tracked::Client => (19, Some(0)),
-            Tracked::Server => (19, Some(1)),
+            Tracked::Client => (source, Some(0)),
+            Tracked::Server => (source, Some(1)),
             Tracked::ServerPort => (11, Some(1)),
         };
         self.add("ct", |it| {
@@ -132,10 +141,14 @@ impl Rule<'_, '_> {
 
     pub fn payload(&mut self, field: Field, into: u32) -> &mut Self {
         // (base, offset, len): 1 is the network header, 2 the transport header.
-        let (base, offset, len) = match field {
-            Field::Source => (1, 12, 4),
-            Field::Destination => (1, 16, 4),
-            Field::DestinationPort => (2, 2, 2),
+        let (base, offset, len) = match (field, self.1) {
+            (Field::Source, Family::V4) => (1, 12, 4),
+            (Field::Source, Family::V6) => (1, 8, 16),
+            (Field::Destination, Family::V4) => (1, 16, 4),
+            (Field::Destination, Family::V6) => (1, 24, 16),
+            (Field::DestinationPort, _) => (2, 2, 2),
+            (Field::HopLimit, _) => (1, 7, 1),
+            (Field::IcmpType, _) => (2, 0, 1),
         };
         self.add("payload", |it| {
             it.number(1, into);
@@ -145,10 +158,11 @@ impl Rule<'_, '_> {
         })
     }
 
-    /// Where the packet goes: address, protocol and port, in the first three words.
+    /// Where the packet goes: address, protocol and port, from `FIRST` on.
     pub fn socket(&mut self) -> &mut Self {
         self.payload(Field::Destination, FIRST);
-        self.meta(Meta::Protocol, word(1)).payload(Field::DestinationPort, word(2))
+        let (protocol, port) = (self.behind_address(0), self.behind_address(1));
+        self.meta(Meta::Protocol, protocol).payload(Field::DestinationPort, port)
     }
 
     pub fn compare(&mut self, register: u32, how: Compare, value: &[u8]) -> &mut Self {
@@ -262,9 +276,10 @@ impl Rule<'_, '_> {
     }
 
     pub fn destination_nat(&mut self, address: u32, port: u32) -> &mut Self {
+        let family = family_number(self.1);
         self.add("nat", |it| {
             it.number(1, 1); // NFT_NAT_DNAT
-            it.number(2, u32::from(FAMILY_IPV4));
+            it.number(2, u32::from(family));
             it.number(3, address);
             it.number(5, port);
         })
@@ -276,9 +291,10 @@ impl Rule<'_, '_> {
 
     /// Answers with ICMP "port unreachable".
     pub fn reject(&mut self) -> &mut Self {
+        let code = if self.1 == Family::V4 { 3 } else { 4 }; // ICMP_PORT_UNREACH, ICMPV6_PORT_UNREACH
         self.add("reject", |it| {
             it.number(1, 0); // NFT_REJECT_ICMP_UNREACH
-            it.bytes(2, &[3]);
+            it.bytes(2, &[code]);
         })
     }
 

@@ -1,7 +1,7 @@
 //! Leave to forward, on hosts where another program's chain drops what it does not know: for the bridge, and for
 //! node ports whose endpoint is on another host.
 //!
-//! Docker gives `ip filter FORWARD` the policy "drop", and what one chain drops no other can save. Rules at its
+//! Docker gives `filter FORWARD` of `ip`, and of `ip6`, the policy "drop", and what one chain drops no other can save. Rules at its
 //! head let these packets through, as CNI plugins and kube-proxy do; each carries the instance's table name as its comment
 //! (in iptables-nft's form), by which it is found again. A host without that chain needs none. iptables-legacy's
 //! chains cannot be reached from here.
@@ -9,7 +9,7 @@
 use super::expression::{Compare, FIRST, Meta, Rule, Verdict};
 use super::message::{self, Batch, CREATE};
 use super::table::{MASQUERADE_MARK, link_name};
-use super::{NftError, commit, dump};
+use super::{NftError, TableId, commit, dump};
 use crate::ruleset::Ruleset;
 
 const TABLE: &str = "filter";
@@ -25,19 +25,20 @@ const RULES: usize = 3;
 
 /// Lets packets of pods pass, if there is a chain that could stop them.
 pub fn allow(rules: &Ruleset) -> Result<(), NftError> {
-    match handles(&rules.table)? {
-        Some(found) if found.len() != RULES => withdraw(&rules.table)?, // Of an earlier version.
+    let table = TableId::of(rules);
+    match handles(table)? {
+        Some(found) if found.len() != RULES => withdraw(table)?, // Of an earlier version.
         _ => return Ok(()),
     }
     let name = link_name(&rules.bridge);
-    let mut batch = Batch::begin();
+    let mut batch = Batch::of(table.family);
     let mut add = |body: &dyn Fn(&mut Rule<'_, '_>)| {
         // Without the append flag it comes first.
         batch.message(NEW_RULE, CREATE, format!("a rule of {TABLE} {CHAIN}"), |it| {
             it.text(1, TABLE);
             it.text(2, CHAIN);
             it.nested(4, |it| {
-                let mut rule = Rule(it);
+                let mut rule = Rule(it, table.family);
                 body(&mut rule);
                 rule.verdict(Verdict::Accept);
             });
@@ -58,12 +59,13 @@ pub fn allow(rules: &Ruleset) -> Result<(), NftError> {
 }
 
 /// Takes the instance's rules out of the chain.
-pub fn withdraw(table: &str) -> Result<(), NftError> {
+pub fn withdraw<'a>(table: impl Into<TableId<'a>>) -> Result<(), NftError> {
+    let table = table.into();
     let found = handles(table)?.unwrap_or_default();
     if found.is_empty() {
         return Ok(());
     }
-    let mut batch = Batch::begin();
+    let mut batch = Batch::of(table.family);
     for handle in found {
         batch.message(DELETE_RULE, 0, format!("delete a rule of {TABLE} {CHAIN}"), |it| {
             it.text(1, TABLE);
@@ -75,13 +77,14 @@ pub fn withdraw(table: &str) -> Result<(), NftError> {
 }
 
 /// The instance's rules in the chain; `None` if there is no such chain.
-pub fn handles(table: &str) -> Result<Option<Vec<Vec<u8>>>, NftError> {
-    let request = message::dump_request(GET_RULE, |it| {
+pub fn handles<'a>(table: impl Into<TableId<'a>>) -> Result<Option<Vec<Vec<u8>>>, NftError> {
+    let table = table.into();
+    let request = message::dump_request(table.family, GET_RULE, |it| {
         it.text(1, TABLE);
         it.text(2, CHAIN);
     });
     let Some(answers) = dump(&request, TABLE)? else { return Ok(None) };
-    let wanted = comment(table);
+    let wanted = comment(table.name);
     let ours = answers.iter().filter_map(|attributes| {
         let find = |kind| attributes.iter().find(|it| it.0 == kind).map(|it| it.1.clone());
         find(HANDLE).filter(|_| find(USER_DATA).as_ref() == Some(&wanted))

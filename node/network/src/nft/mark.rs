@@ -2,7 +2,7 @@
 //!
 //! The kernel numbers tables and rules, and gives no number twice. So another table in its place is seen as well.
 
-use super::{NftError, dump, message, number};
+use super::{NftError, TableId, dump, message, number};
 
 const GET_RULE: u16 = 7;
 const RULE_HANDLE: u16 = 3; // NFTA_RULE_HANDLE
@@ -16,12 +16,13 @@ pub struct Mark {
 }
 
 /// Costs the same however large the table is. `chain` is one that has rules whenever the table is there.
-pub fn read(table: &str, chain: &str) -> Result<Mark, NftError> {
-    let request = message::dump_request(GET_RULE, |it| {
-        it.text(1, table);
+pub fn read<'a>(table: impl Into<TableId<'a>>, chain: &str) -> Result<Mark, NftError> {
+    let table = table.into();
+    let request = message::dump_request(table.family, GET_RULE, |it| {
+        it.text(1, table.name);
         it.text(2, chain);
     });
-    let rules = dump(&request, table)?.unwrap_or_default().into_iter().flatten();
+    let rules = dump(&request, table.name)?.unwrap_or_default().into_iter().flatten();
     let rules = rules.filter(|it| it.0 == RULE_HANDLE).map(|it| it.1).collect();
     Ok(Mark { table: number(table)?, rules })
 }

@@ -4,6 +4,8 @@
 
 use std::ops::Range;
 
+use crate::cidr::Family;
+
 const SUBSYSTEM: u16 = 10; // NFNL_SUBSYS_NFTABLES
 /// NFNL_SUBSYS_CTNETLINK: connection tracking, which speaks the same way.
 pub const CONNTRACK: u16 = 1;
@@ -16,11 +18,18 @@ const NESTED: u16 = 1 << 15; // NLA_F_NESTED
 const REQUEST: u16 = 1; // NLM_F_REQUEST
 /// NLM_F_CREATE.
 pub const CREATE: u16 = 0x400;
-/// NFPROTO_IPV4.
-pub const FAMILY_IPV4: u8 = 2;
+
+/// NFPROTO_IPV4 and NFPROTO_IPV6.
+pub fn family_number(family: Family) -> u8 {
+    match family {
+        Family::V4 => 2,
+        Family::V6 => 10,
+    }
+}
 
 /// Messages that the kernel carries out together or not at all.
 pub struct Batch {
+    family: Family,
     bytes: Vec<u8>,
     sequence: u32,
     titles: Vec<String>,
@@ -41,10 +50,19 @@ impl Sealed {
 }
 
 impl Batch {
+    /// For tables of IPv4.
     pub fn begin() -> Self {
-        let mut out = Self { bytes: Vec::new(), sequence: 0, titles: Vec::new() };
+        Self::of(Family::V4)
+    }
+
+    pub fn of(family: Family) -> Self {
+        let mut out = Self { family, bytes: Vec::new(), sequence: 0, titles: Vec::new() };
         out.frame((BATCH_BEGIN, 0), 0, SUBSYSTEM, "begin".to_owned(), |_| {});
         out
+    }
+
+    pub fn family(&self) -> Family {
+        self.family
     }
 
     /// One message of the nftables subsystem. `title` is for errors.
@@ -55,7 +73,7 @@ impl Batch {
         title: String,
         body: impl FnOnce(&mut Attributes<'_>),
     ) {
-        self.frame((SUBSYSTEM << 8 | kind, flags), FAMILY_IPV4, 0, title, body);
+        self.frame((SUBSYSTEM << 8 | kind, flags), family_number(self.family), 0, title, body);
     }
 
     /// Without the frames that begin and end it.
@@ -84,24 +102,25 @@ impl Batch {
 }
 
 /// A request outside of any batch.
-pub fn request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    single((SUBSYSTEM, kind), 0, body)
+pub fn request(family: Family, kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
+    single(family, (SUBSYSTEM, kind), 0, body)
 }
 
 /// A request whose answer is everything that fits.
-pub fn dump_request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    single((SUBSYSTEM, kind), DUMP, body)
+pub fn dump_request(family: Family, kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
+    single(family, (SUBSYSTEM, kind), DUMP, body)
 }
 
 /// One message to a subsystem of netfilter.
 pub fn single(
+    family: Family,
     (subsystem, kind): (u16, u16),
     flags: u16,
     body: impl FnOnce(&mut Attributes<'_>),
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     let kind = subsystem << 8 | kind;
-    let head = Head { kind, flags, sequence: 0, family: FAMILY_IPV4, resource: 0 };
+    let head = Head { kind, flags, sequence: 0, family: family_number(family), resource: 0 };
     frame(&mut bytes, &head, body);
     bytes
 }
@@ -257,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_message_has_its_lengths_and_padding_right() {
-        let bytes = request(1, |it| {
+        let bytes = request(Family::V4, 1, |it| {
             it.text(1, "ab");
             it.nested(2, |it| it.number(3, 7));
         });

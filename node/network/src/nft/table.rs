@@ -1,4 +1,4 @@
-//! A `Ruleset` as messages: the chains and maps of one table of family `ip`.
+//! A `Ruleset` as messages: the chains and maps of one table of family `ip` or `ip6`, as the batch is.
 //!
 //! Shape (kube-proxy's nftables mode, thinned): `prerouting` and `output` jump to `services`, which looks the
 //! destination up in verdict maps: host ports of single addresses, services' addresses, ports of the host; each service
@@ -10,13 +10,13 @@
 //! Invariant: each change is one batch, so no packet sees half of it.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub use self::balance::client_sets;
 pub use self::difference::Standing;
 use super::expression::{Compare, FIRST, Field, Meta, Rule, Verdict, data, verdict_data, word};
 use super::message::{Attributes, Batch, CREATE, request};
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, octets};
 use crate::ipam::Protocol;
 use crate::ruleset::Ruleset;
 use crate::ruleset::planner::Change;
@@ -36,7 +36,8 @@ const APPEND: u16 = 0x800;
 const SET_IS_MAP: u32 = 8;
 /// Data types as `nft list` prints them; the kernel keeps them unread.
 const TYPE_NUMBER: u32 = 4;
-const TYPE_ADDRESS: u32 = 7;
+const TYPE_IPV4: u32 = 7;
+const TYPE_IPV6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;
 const TYPE_PORT: u32 = 13;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
@@ -60,8 +61,15 @@ pub fn delete_table(name: &str, batch: &mut Batch) {
     batch.message(DELETE_TABLE, 0, format!("delete table {name}"), |it| it.text(1, name));
 }
 
-pub fn get_table(name: &str) -> Vec<u8> {
-    request(GET_TABLE, |it| it.text(1, name))
+pub fn get_table(family: Family, name: &str) -> Vec<u8> {
+    request(family, GET_TABLE, |it| it.text(1, name))
+}
+
+/// Makes a table with the chains that rules hang on, and takes it away again.
+pub fn try_out(name: &str, batch: &mut Batch) {
+    create_table(name, batch);
+    Table { name, batch, n_sets: 0 }.base_chains();
+    delete_table(name, batch);
 }
 
 /// Replaces the table.
@@ -113,14 +121,32 @@ struct Shape {
     data: Option<(u32, u32)>,
 }
 
+/// A type of nft's and a length, as in `Shape`, of these fields in a row; each fills whole registers.
+fn joined(fields: &[(u32, u32)]) -> (u32, u32) {
+    fields.iter().fold((0, 0), |(kind, len), it| (kind << 6 | it.0, len + it.1))
+}
+
 impl Table<'_> {
+    /// The type and length of an address.
+    fn address(&self) -> (u32, u32) {
+        match self.batch.family() {
+            Family::V4 => (TYPE_IPV4, 4),
+            Family::V6 => (TYPE_IPV6, 16),
+        }
+    }
+
+    /// Those of `socket_key`.
+    fn socket(&self) -> (u32, u32) {
+        joined(&[self.address(), (TYPE_PROTOCOL, 4), (TYPE_PORT, 4)])
+    }
+
     /// The table has nothing but these sets of clients.
     fn fill(&mut self, rules: &Ruleset, clients: &BTreeSet<String>) {
         self.base_chains();
         self.lookups();
         self.difference(None, clients, rules);
         self.guard_rules();
-        self.service_rules(rules.dns_address);
+        self.service_rules(rules);
         self.postrouting_rules(rules);
         self.refusals(rules, "forward");
         self.refusals(rules, "refuse-own");
@@ -153,11 +179,11 @@ impl Table<'_> {
     }
 
     fn rule(&mut self, chain: &str, body: impl FnOnce(&mut Rule<'_, '_>)) {
-        let table = self.name;
+        let (table, family) = (self.name, self.batch.family());
         self.batch.message(NEW_RULE, CREATE | APPEND, format!("a rule of chain {chain}"), |it| {
             it.text(1, table);
             it.text(2, chain);
-            it.nested(4, |it| body(&mut Rule(it)));
+            it.nested(4, |it| body(&mut Rule(it, family)));
         });
     }
 
@@ -194,7 +220,7 @@ impl Table<'_> {
 
     /// The sets that all services share, empty.
     fn lookups(&mut self) {
-        let socket = (TYPE_ADDRESS << 12 | TYPE_PROTOCOL << 6 | TYPE_PORT, 12);
+        let socket = self.socket();
         let verdict = Some((TYPE_VERDICT, 0));
         for (set, key, data) in [
             (BY_HOST_PORT, socket, verdict),
@@ -202,7 +228,7 @@ impl Table<'_> {
             (BY_NODE_PORT, (TYPE_PROTOCOL << 6 | TYPE_PORT, 8), verdict),
             (GUARDED, socket, verdict),
             (REFUSED, socket, None),
-            (PODS, (TYPE_ADDRESS << 6 | TYPE_ADDRESS, 8), None),
+            (PODS, joined(&[self.address(); 2]), None),
         ] {
             self.set(set, &Shape { key, data }, &[]);
         }
@@ -213,7 +239,7 @@ impl Table<'_> {
         for side in [Field::Source, Field::Destination] {
             self.rule("guard", |it| {
                 it.meta(Meta::InputName, FIRST).compare(FIRST, Compare::Differs, &link_name("lo"));
-                address_in(it, side, loopback(), Compare::Equal);
+                address_in(it, side, loopback(it.1), Compare::Equal);
                 it.verdict(Verdict::Drop);
             });
         }
@@ -222,12 +248,17 @@ impl Table<'_> {
         });
     }
 
-    fn service_rules(&mut self, dns_address: Ipv4Addr) {
-        // The nameserver's address is the host's own, but no port of it is a pod's or a node port.
-        self.rule("services", |it| {
+    fn spare_nameserver(&mut self, rules: &Ruleset, chain: &str) {
+        let Some(address) = rules.nameserver() else { return };
+        self.rule(chain, |it| {
             it.payload(Field::Destination, FIRST);
-            it.compare(FIRST, Compare::Equal, &dns_address.octets()).verdict(Verdict::Accept);
+            it.compare(FIRST, Compare::Equal, &address.octets()).verdict(Verdict::Accept);
         });
+    }
+
+    fn service_rules(&mut self, rules: &Ruleset) {
+        // The nameserver's address is the host's own, but no port of it is a pod's or a node port.
+        self.spare_nameserver(rules, "services");
         for map in [BY_HOST_PORT, BY_ADDRESS] {
             self.rule("services", |it| {
                 if map == BY_HOST_PORT {
@@ -238,7 +269,7 @@ impl Table<'_> {
         }
         self.rule("services", |it| {
             it.is_own(Field::Destination, FIRST);
-            address_in(it, Field::Destination, loopback(), Compare::Differs);
+            address_in(it, Field::Destination, loopback(it.1), Compare::Differs);
             it.meta(Meta::Protocol, FIRST).payload(Field::DestinationPort, word(1));
             it.verdict_of(BY_NODE_PORT, FIRST);
         });
@@ -259,20 +290,22 @@ impl Table<'_> {
         });
         // A pod that met itself behind a service would answer itself directly, past the translation.
         self.rule("postrouting", |it| {
-            it.payload(Field::Source, FIRST).payload(Field::Destination, word(1));
+            let second = it.behind_address(0);
+            it.payload(Field::Source, FIRST).payload(Field::Destination, second);
             it.in_set(PODS, FIRST).masquerade();
         });
         // Nobody could answer `127.0.0.1` from there.
         self.rule("postrouting", |it| {
-            address_in(it, Field::Source, loopback(), Compare::Equal);
+            address_in(it, Field::Source, loopback(it.1), Compare::Equal);
             it.meta(Meta::OutputName, FIRST);
             it.compare(FIRST, Compare::Equal, &link_name(&rules.bridge)).masquerade();
         });
         if rules.pod_cidrs.is_empty() {
+            let Some(nameserver) = rules.nameserver() else { return };
             // The way to services gives this host's programs the nameserver's address, which other hosts have too.
             return self.rule("postrouting", |it| {
                 it.payload(Field::Source, FIRST);
-                it.compare(FIRST, Compare::Equal, &rules.dns_address.octets());
+                it.compare(FIRST, Compare::Equal, &nameserver.octets());
                 it.meta(Meta::OutputName, FIRST);
                 it.compare(FIRST, Compare::Differs, &link_name("lo")).masquerade();
             });
@@ -291,11 +324,7 @@ impl Table<'_> {
     }
 
     fn refusals(&mut self, rules: &Ruleset, chain: &str) {
-        self.rule(chain, |it| {
-            it.payload(Field::Destination, FIRST);
-            it.compare(FIRST, Compare::Equal, &rules.dns_address.octets());
-            it.verdict(Verdict::Accept);
-        });
+        self.spare_nameserver(rules, chain);
         let services = |it: &mut Rule<'_, '_>| {
             address_in(it, Field::Destination, rules.service_cidr, Compare::Equal);
         };
@@ -318,8 +347,13 @@ impl Table<'_> {
 }
 
 /// An address, a protocol and a port, as `Rule::socket` puts them together.
-fn socket_key((address, protocol, port): &(Ipv4Addr, Protocol, u16)) -> Vec<u8> {
-    [address.octets(), padded(&[protocol.number()]), padded(&port.to_be_bytes())].concat()
+fn socket_key((address, protocol, port): &(IpAddr, Protocol, u16)) -> Vec<u8> {
+    [&octets(*address)[..], &padded(&[protocol.number()]), &padded(&port.to_be_bytes())].concat()
+}
+
+/// The key of a packet from an address to itself.
+fn twice(address: IpAddr) -> Vec<u8> {
+    octets(address).repeat(2)
 }
 
 fn write_element(into: &mut Attributes<'_>, (key, value): &(Vec<u8>, Data)) {
@@ -347,8 +381,11 @@ fn address_in(rule: &mut Rule<'_, '_>, field: Field, cidr: Cidr, how: Compare) {
     rule.payload(field, FIRST).in_network(FIRST, how, cidr);
 }
 
-fn loopback() -> Cidr {
-    "127.0.0.0/8".parse().expect("a literal network")
+fn loopback(family: Family) -> Cidr {
+    match family {
+        Family::V4 => Cidr::new(Ipv4Addr::LOCALHOST, 8).expect("a literal network"),
+        Family::V6 => Cidr::single(Ipv6Addr::LOCALHOST),
+    }
 }
 
 /// As the kernel compares it: with zeros up to IFNAMSIZ.

@@ -51,9 +51,9 @@ fn scene() -> Scene {
     let (names, outside) =
         (link("t", GATEWAY, "10.96.0.0/16"), link("outside", HOST, "198.18.0.0/16"));
     let (a, b, client) = (Space::new(), Space::new(), Space::new());
-    links::connect_pod(&names, "a", &a.path, (POD_A, GATEWAY)).unwrap();
-    links::connect_pod(&names, "b", &b.path, (POD_B, GATEWAY)).unwrap();
-    links::connect_pod(&outside, "client", &client.path, (CLIENT, HOST)).unwrap();
+    links::connect_pod(&names, "a", &a.path, &[(POD_A.into(), GATEWAY.into())]).unwrap();
+    links::connect_pod(&names, "b", &b.path, &[(POD_B.into(), GATEWAY.into())]).unwrap();
+    links::connect_pod(&outside, "client", &client.path, &[(CLIENT.into(), HOST.into())]).unwrap();
     a.serve(53, "a");
     b.serve(53, "b");
     Scene { names, a, b, client }
@@ -67,7 +67,7 @@ fn site(names: &Names, ports: Vec<MappedPort>) -> Site {
         pod_cidr: "10.244.0.0/24".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         dns_address: Ipv4Addr::new(10, 96, 0, 10),
-        pods: vec![(POD_A, ports), (POD_B, vec![])],
+        pods: vec![(POD_A.into(), ports), (POD_B.into(), vec![])],
     }
 }
 
@@ -156,8 +156,8 @@ fn a_local_policy_keeps_outsiders_here_and_lets_insiders_go_everywhere() {
 fn host_ports_are_on_the_address_that_they_name() {
     fresh::host(&[], &[away()], || {
         let scene = scene();
-        let port = |host_address, host_port| MappedPort {
-            host_address,
+        let port = |host_address: Option<Ipv4Addr>, host_port| MappedPort {
+            host_address: host_address.map(Into::into),
             host_port,
             pod_port: 53,
             protocol: Protocol::Udp,
@@ -197,7 +197,7 @@ fn nobody_outside_reaches_loopback() {
     fresh::host(&[], &[away()], || {
         let scene = scene();
         let open = MappedPort {
-            host_address: Some(Ipv4Addr::LOCALHOST),
+            host_address: Some(Ipv4Addr::LOCALHOST.into()),
             host_port: 1002,
             pod_port: 54,
             protocol: Protocol::Udp,

@@ -30,13 +30,13 @@ fn sheets(ingress: Value, egress: Value) -> Told {
     told
 }
 
-fn addresses() -> BTreeMap<String, Ipv4Addr> {
-    let at = |uid: &str, last| (uid.to_owned(), Ipv4Addr::new(10, 244, 0, last));
+fn addresses() -> BTreeMap<String, IpAddr> {
+    let at = |uid: &str, last| (uid.to_owned(), IpAddr::from([10, 244, 0, last]));
     [at("uid-db", 2), at("uid-free", 3)].into()
 }
 
 fn check(ingress: Value, egress: Value, expected: Expect) {
-    expected.assert_eq(&plan(&sheets(ingress, egress), &addresses()).to_string());
+    expected.assert_eq(&plan(Family::V4, &sheets(ingress, egress), &addresses()).to_string());
 }
 
 #[test]
@@ -74,6 +74,30 @@ fn a_policy_closes_its_pods_in_its_directions_and_opens_what_its_rules_say() {
 }
 
 #[test]
+fn the_rules_of_ipv6_close_the_same_pods_and_know_blocks_of_their_own() {
+    let block = |cidr: &str, except: &[&str]| json!({"Block": {"cidr": cidr, "except": except}});
+    let told = sheets(
+        json!([
+            {"peers": [block("fd00::/8", &["fd00:1::/32"])], "ports": [{"Named": {"protocol": "TCP", "name": "sql"}}]},
+            {"peers": [block("0.0.0.0/0", &[])]},
+        ]),
+        json!([{"peers": [{"Pods": "web"}]}]),
+    );
+    let addresses = [("uid-db".to_owned(), "fd00:244::2".parse().unwrap())].into();
+    expect![[r#"
+        ingress of fd00:244::2 by default/db
+        ingress by default/db: fd00::/8 without fd00:1::/32, own TCP sql
+        ingress by default/db: nobody, every port
+        egress of fd00:244::2 by default/db
+        egress by default/db: web, every port
+        TCP http:
+        own TCP sql: fd00:244::2:5432
+        web: {}
+    "#]]
+    .assert_eq(&plan(Family::V6, &told, &addresses).to_string());
+}
+
+#[test]
 fn a_pod_is_known_once_it_was_named_and_everywhere_if_there_is_no_policy() {
     let mut told = Told::default();
     assert!(told.knows("uid-db"), "nobody tells of policies");
@@ -89,7 +113,7 @@ fn a_pod_is_known_once_it_was_named_and_everywhere_if_there_is_no_policy() {
     told.begin();
     assert!(told.closes("uid-db"), "what holds stays until everything was named");
     told.complete();
-    assert!(plan(&told, &addresses()).is_empty());
+    assert!(plan(Family::V4, &told, &addresses()).is_empty());
 }
 
 #[test]

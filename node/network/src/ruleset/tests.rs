@@ -78,7 +78,7 @@ fn beside_plugins_services_stay_and_pods_are_theirs_to_translate() {
         pod_port: 80,
         protocol: Protocol::Tcp,
     };
-    let (pod, own) = (Ipv4Addr::new(192, 168, 7, 9), Ipv4Addr::new(192, 0, 2, 1));
+    let (pod, own) = (IpAddr::from([192, 168, 7, 9]), IpAddr::from([192, 0, 2, 1]));
     let site = Site { pods: vec![(pod, vec![port(None), port(Some(own))])], ..site() };
     let before = plan(&site, &view(&web(json!({})), &["192.168.7.9"]));
     assert!(before.serves_loopback() && !before.pod_cidrs.is_empty());
@@ -104,7 +104,7 @@ fn endpoints_that_are_meant_for_here_are_preferred_once_all_have_a_hint() {
     let served = |endpoints: &[&str]| {
         let rules = plan(&site(), &view(&web(json!({})), endpoints));
         let balance = &rules.chains["service-default/web/tcp/80"];
-        balance.endpoints.iter().map(|it| it.ip().octets()[3]).collect::<Vec<u8>>()
+        balance.endpoints.iter().map(|it| crate::cidr::octets(it.ip())[3]).collect::<Vec<u8>>()
     };
     let (near, far) = ("10.244.0.2 for-zone=z1", "10.244.1.3 for-zone=z2");
     assert_eq!(served(&[near, far]), [2]);
@@ -270,7 +270,7 @@ fn ports_of_another_name_are_not_this_ports() {
     check(web(json!({ "ports": ports })), &["10.244.0.2"], expect![""]);
 }
 
-fn host_port(host_address: Option<Ipv4Addr>, host_port: u16) -> MappedPort {
+fn host_port(host_address: Option<IpAddr>, host_port: u16) -> MappedPort {
     MappedPort { host_address, host_port, pod_port: 53, protocol: Protocol::Udp }
 }
 
@@ -279,11 +279,11 @@ fn host_ports_lead_to_their_pod_on_the_address_that_they_name() {
     let mut site = site();
     let ports = vec![
         host_port(None, 5353),
-        host_port(Some(Ipv4Addr::new(192, 0, 2, 1)), 5354),
-        host_port(Some(Ipv4Addr::LOCALHOST), 5355),
-        host_port(Some(Ipv4Addr::UNSPECIFIED), 5356),
+        host_port(Some(IpAddr::from([192, 0, 2, 1])), 5354),
+        host_port(Some(Ipv4Addr::LOCALHOST.into()), 5355),
+        host_port(Some(Ipv4Addr::UNSPECIFIED.into()), 5356),
     ];
-    site.pods = vec![(Ipv4Addr::new(10, 244, 0, 9), ports)];
+    site.pods = vec![(IpAddr::from([10, 244, 0, 9]), ports)];
     let ports = json!([{"name": "http", "port": 80, "nodePort": 5353, "protocol": "TCP"}]);
     let text = plan(&site, &view(&web(json!({ "ports": ports })), &["10.244.0.2"])).to_string();
     expect![[r#"
@@ -310,13 +310,65 @@ fn host_ports_lead_to_their_pod_on_the_address_that_they_name() {
 fn packets_are_let_out_of_loopback_only_for_host_ports_there() {
     for (ports, expected) in [
         (vec![], false),
-        (vec![host_port(Some(Ipv4Addr::new(192, 0, 2, 1)), 5354)], false),
+        (vec![host_port(Some(IpAddr::from([192, 0, 2, 1])), 5354)], false),
         (vec![host_port(None, 5353)], true),
-        (vec![host_port(Some(Ipv4Addr::LOCALHOST), 5355)], true),
+        (vec![host_port(Some(Ipv4Addr::LOCALHOST.into()), 5355)], true),
     ] {
         let mut site = site();
-        site.pods = vec![(Ipv4Addr::new(10, 244, 0, 9), ports)];
+        site.pods = vec![(IpAddr::from([10, 244, 0, 9]), ports)];
         let rules = plan(&site, &View::default());
         assert_eq!(rules.serves_loopback(), expected, "{rules}");
     }
+}
+
+#[test]
+fn each_family_has_the_addresses_endpoints_ranges_and_host_ports_of_its_own() {
+    let mut view = View::dual_stack();
+    let mut put = |feed, name: &str, object: Value| {
+        view.change(feed, ("default".to_owned(), name.to_owned()), Some(&object)).unwrap();
+    };
+    let mut both = web(json!({
+        "clusterIPs": ["10.96.0.7", "fd00:96::7"], "loadBalancerSourceRanges": ["198.51.100.0/24"],
+    }));
+    both["status"] =
+        json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}, {"ip": "2001:db8::7"}]}});
+    put(Feed::Services, "web", both);
+    put(
+        Feed::Services,
+        "four",
+        web(json!({"clusterIP": "10.96.0.8", "externalIPs": ["2001:db8::8"]})),
+    );
+    for (family, address) in [("IPv4", "10.244.0.2"), ("IPv6", "fd00:244::2")] {
+        let slice = json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "addressType": family,
+            "ports": [{"name": "http", "port": 8080}], "endpoints": [endpoint(address)],
+        });
+        put(Feed::EndpointSlices, family, slice);
+    }
+    put(Feed::Nodes, "n2", json!({"spec": {"podCIDRs": ["10.244.1.0/24", "fd00:244:0:1::/64"]}}));
+    let ports = ["", "0.0.0.0", "::1", "2001:db8::1"].into_iter().zip(1..);
+    let ports = ports.map(|(at, number)| host_port(at.parse().ok(), number));
+    let site6 = Site {
+        pod_cidr: "fd00:244::/64".parse().unwrap(),
+        service_cidr: "fd00:96::/112".parse().unwrap(),
+        pods: vec![("fd00:244::9".parse().unwrap(), ports.collect())],
+        ..site()
+    };
+    expect![[r#"
+        table kactor_t: pods fd00:244::/64 on kb-t
+        pods elsewhere fd00:244:0:1::/64
+        2001:db8::7:80/TCP -> external-default/web/tcp/80
+        fd00:96::7:80/TCP -> service-default/web/tcp/80
+        *:1/UDP -> host-/udp/1
+        own 2001:db8::1:4/UDP -> host-2001:db8::1/udp/4
+        2001:db8::7:80/TCP only from
+        external-default/web/tcp/80: [fd00:244::2]:8080 masqueraded
+        host-/udp/1: [fd00:244::9]:53
+        host-2001:db8::1/udp/4: [fd00:244::9]:53
+        service-default/web/tcp/80: [fd00:244::2]:8080
+        fd00:96::/112 refused otherwise"#]]
+    .assert_eq(&plan(&site6, &view).to_string());
+    let of_ipv4 = plan(&site(), &view).to_string();
+    assert!(of_ipv4.contains("192.0.2.7:80/TCP only from 198.51.100.0/24"), "{of_ipv4}");
+    assert!(!of_ipv4.contains("::"), "{of_ipv4}");
 }

@@ -1,7 +1,7 @@
 //! Ways into the view that spare a search through all services: each change and each question costs what it concerns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::{ObjectName, Service, Slice};
@@ -20,7 +20,7 @@ pub(super) struct Index {
     /// The names of each service's slices.
     pub(super) slices: BTreeMap<ObjectName, BTreeSet<ObjectName>>,
     /// The services that have an address, as their own or an endpoint's; as often as they have it.
-    pub(super) addresses: BTreeMap<Ipv4Addr, Vec<Arc<ObjectName>>>,
+    pub(super) addresses: BTreeMap<IpAddr, Vec<Arc<ObjectName>>>,
     /// Services that are announced or have a health check.
     pub(super) balancers: BTreeSet<ObjectName>,
     pub(super) touched: Touched,
@@ -28,14 +28,14 @@ pub(super) struct Index {
 
 impl Index {
     pub(super) fn add_service(&mut self, name: &ObjectName, service: &Service) {
-        self.add_addresses(name, service.cluster_ip);
+        self.add_addresses(name, service.cluster_ips.iter().copied());
         if service.announced.is_some() || service.health_port.is_some() {
             self.balancers.insert(name.clone());
         }
     }
 
     pub(super) fn remove_service(&mut self, name: &ObjectName, service: &Service) {
-        self.remove_addresses(name, service.cluster_ip);
+        self.remove_addresses(name, service.cluster_ips.iter().copied());
         self.balancers.remove(name);
     }
 
@@ -53,7 +53,7 @@ impl Index {
         }
     }
 
-    fn add_addresses(&mut self, service: &ObjectName, all: impl IntoIterator<Item = Ipv4Addr>) {
+    fn add_addresses(&mut self, service: &ObjectName, all: impl IntoIterator<Item = IpAddr>) {
         self.touch(service);
         let service = Arc::new(service.clone());
         for address in all {
@@ -61,7 +61,7 @@ impl Index {
         }
     }
 
-    fn remove_addresses(&mut self, service: &ObjectName, all: impl IntoIterator<Item = Ipv4Addr>) {
+    fn remove_addresses(&mut self, service: &ObjectName, all: impl IntoIterator<Item = IpAddr>) {
         self.touch(service);
         for address in all {
             let owners = self.addresses.get_mut(&address).expect("`add_addresses` put it there");

@@ -17,6 +17,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use kactor_agent::perform::LinkedServices;
 use kactor_agent::ports::{HostPort, NetworkFeed, Plumbing, PodDialer};
+use kactor_network::cidr::Family;
 use kactor_network::netns;
 use kactor_network::network::{Network, NetworkConfig, purge};
 use kactor_protocol::node::Feed;
@@ -27,6 +28,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 mod affinity;
 mod amending;
+mod dual_stack;
 mod hosts;
 mod plugins;
 mod policies;
@@ -79,8 +81,8 @@ fn serve(pod: &Pod, port: u16, name: &'static str) {
 }
 
 /// What the server at `to` says; the namespace is the calling thread's.
-fn ask(to: (Ipv4Addr, u16)) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), Duration::from_secs(5))?;
+fn ask(to: impl Into<SocketAddr>) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to.into(), Duration::from_secs(5))?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
@@ -88,7 +90,7 @@ fn ask(to: (Ipv4Addr, u16)) -> std::io::Result<String> {
 }
 
 /// Who answered in 40 connections.
-fn who(to: (Ipv4Addr, u16)) -> BTreeSet<String> {
+fn who(to: impl Into<SocketAddr> + Copy) -> BTreeSet<String> {
     let names = (0..40).map(|_| ask(to).unwrap());
     names.map(|it| it.split(' ').next().unwrap().to_owned()).collect()
 }
@@ -216,8 +218,12 @@ fn set_bridge_filter(value: &str) {
 
 /// As Docker leaves a host: what its chain does not know is not forwarded.
 fn close_forwarding() {
+    close_forwarding_of(Family::V4);
+}
+
+fn close_forwarding_of(family: Family) {
     use kactor_network::nft::message::{Batch, CREATE};
-    let mut batch = Batch::begin();
+    let mut batch = Batch::of(family);
     batch.message(0, CREATE, "table filter".to_owned(), |it| it.text(1, "filter"));
     batch.message(3, CREATE, "chain FORWARD".to_owned(), |it| {
         it.text(1, "filter");

@@ -4,10 +4,10 @@ use kactor_network::cni::Places;
 
 use super::*;
 
-const PROGRAMS: &str = "/usr/lib/cni";
+pub(super) const PROGRAMS: &str = "/usr/lib/cni";
 
 /// True if the plugins, and what portmap starts, are on this machine.
-fn are_installed() -> bool {
+pub(super) fn are_installed() -> bool {
     let there =
         ["bridge", "host-local", "portmap"].iter().all(|it| Path::new(PROGRAMS).join(it).exists())
             && ["/usr/sbin/iptables", "/sbin/iptables"].iter().any(|it| Path::new(it).exists());
@@ -17,7 +17,7 @@ fn are_installed() -> bool {
     there
 }
 
-fn configuration(leases: &Path) -> Value {
+pub(super) fn configuration(leases: &Path) -> Value {
     json!({ "cniVersion": "0.4.0", "name": "kernel-test", "plugins": [
         {
             "type": "bridge", "bridge": "cni-test", "isGateway": true, "hairpinMode": true,

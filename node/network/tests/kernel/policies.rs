@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{INSTANCE, Pod, ask, config, is_root, on_a_fresh_host, pod, serve, set_bridge_filter};
 
 /// The pod `b` with this policy; without one there is none in the cluster.
-fn tell(machine: &Machine, network: &std::sync::Arc<Network>, policy: Option<Value>) {
+pub(super) fn tell(machine: &Machine, network: &std::sync::Arc<Network>, policy: Option<Value>) {
     network.begin(Feed::Policies);
     if let Some(mut policy) = policy {
         for (field, value) in [("namespace", "default"), ("name", "b"), ("uid", "u")] {

@@ -243,3 +243,69 @@ fn a_domain_that_is_none_is_refused() {
     let cidr = "10.96.0.0/16".parse().unwrap();
     assert!(Zone::new(".", cidr).is_err() && Zone::new(&"a".repeat(64), cidr).is_err());
 }
+
+/// `web` has both families, `six` IPv6 alone, and `db` is headless with endpoints of both.
+fn dual_stack() -> View {
+    let mut view = View::dual_stack();
+    let mut put = |feed, name: &str, object: Value| {
+        view.change(feed, ("default".to_owned(), name.to_owned()), Some(&object)).unwrap();
+    };
+    let ports = json!([{"name": "http", "port": 80}]);
+    for (name, all) in
+        [("web", &["fd00:96::7", "10.96.0.7"][..]), ("six", &["fd00:96::6"]), ("db", &["None"])]
+    {
+        put(Feed::Services, name, json!({"spec": {"clusterIPs": all, "ports": ports}}));
+    }
+    for (family, named, other) in
+        [("IPv4", "10.244.0.2", "10.244.0.3"), ("IPv6", "fd00:244::2", "fd00:244:1::")]
+    {
+        let slice = json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": "db"}}, "addressType": family, "ports": ports,
+            "endpoints": [{"addresses": [named], "hostname": "db-0"}, {"addresses": [other]}],
+        });
+        put(Feed::EndpointSlices, family, slice);
+    }
+    view
+}
+
+#[test]
+fn names_have_the_addresses_of_both_families_and_these_their_names() {
+    let services = "10.96.0.0/16".parse().unwrap();
+    let zone =
+        Zone::new("cluster.local", services).unwrap().with_ipv6("fd00:96::/112".parse().ok());
+    let back = |it: &str| Name::from(it.parse::<IpAddr>().unwrap()).to_string();
+    let under = |it: &str| format!("{it}.default.svc.cluster.local.");
+    for (name, kind, expected) in [
+        (under("web"), "A", "10.96.0.7"),
+        (under("web"), "AAAA", "fd00:96::7"),
+        (under("web"), "ANY", "10.96.0.7, fd00:96::7"),
+        (under("six"), "A", "NoData"),
+        (under("_http._tcp.web"), "SRV", "0 100 80 web, 10.96.0.7, fd00:96::7"),
+        (under("db"), "AAAA", "fd00:244::2, fd00:244:1::"),
+        (under("db-0.db"), "AAAA", "fd00:244::2"),
+        (under("fd00-244-1--0.db"), "AAAA", "fd00:244:1::"),
+        (under("10-244-0-3.db"), "AAAA", "NoData"),
+        (
+            under("_http._tcp.db"),
+            "SRV",
+            "0 33 80 10-244-0-3.db, 0 33 80 db-0.db, 0 33 80 fd00-244-1--0.db, 10.244.0.3, 10.244.0.2, fd00:244::2, fd00:244:1::",
+        ),
+        ("fd00-244--9.default.pod.cluster.local.".to_owned(), "AAAA", "fd00:244::9"),
+        ("fd00-244--9.default.pod.cluster.local.".to_owned(), "A", "NoData"),
+        (back("fd00:96::7"), "PTR", "web"),
+        (back("fd00:244::2"), "PTR", "db-0.db"),
+        (back("fd00:96::8"), "PTR", "NoSuchName"),
+        (back("2001:db8::1"), "PTR", "Elsewhere"),
+        (back("fd00:96::7")[2..].to_owned(), "PTR", "Elsewhere"),
+    ] {
+        let asked = Name::from_ascii(&name).unwrap();
+        let told = match zone.answer(&dual_stack(), &asked, kind.parse().unwrap()) {
+            Answer::Records { answers, additionals } => {
+                let all = answers.iter().chain(&additionals).map(|it| it.data.to_string());
+                all.collect::<Vec<_>>().join(", ").replace(&under(""), "")
+            }
+            other => format!("{other:?}"),
+        };
+        assert_eq!(told, expected, "{name} {kind}");
+    }
+}

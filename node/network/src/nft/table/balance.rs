@@ -8,13 +8,13 @@
 //! the endpoint, so one that comes back draws nobody away from where they went meanwhile.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use super::{
-    CREATE, Compare, Data, FIRST, Field, Meta, NEW_SET, Rule, Shape, TYPE_ADDRESS, TYPE_NUMBER,
-    TYPE_PORT, Table, Verdict, address_in, mark, padded, word,
+    CREATE, Compare, Data, FIRST, Field, Meta, NEW_SET, Rule, Shape, TYPE_NUMBER, TYPE_PORT, Table,
+    Verdict, address_in, joined, mark, padded, word,
 };
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, octets};
 use crate::ruleset::{Balance, Ruleset, Source};
 use crate::view::Affinity;
 
@@ -35,7 +35,7 @@ pub(super) fn endpoint_map(chain: &str, balance: &Balance) -> Option<String> {
 }
 
 /// Without the chain's first word: a client meets one endpoint by all ways to a service's port.
-fn clients(chain: &str, endpoint: &SocketAddrV4) -> String {
+fn clients(chain: &str, endpoint: &SocketAddr) -> String {
     let (_, port) = chain.split_once('-').unwrap_or(("", chain));
     format!("clients-{port}/{}/{}", endpoint.ip(), endpoint.port())
 }
@@ -44,13 +44,14 @@ impl Table<'_> {
     /// Without a size: the kernel then lets it grow to 65,535 clients, and takes no memory ahead.
     pub(super) fn client_set(&mut self, set: &str) {
         let (table, id) = (self.name, self.n_sets);
+        let (kind, len) = self.address();
         self.n_sets += 1;
         self.batch.message(NEW_SET, CREATE, format!("set {set}"), |it| {
             it.text(1, table);
             it.text(2, set);
             it.number(3, SET_IS_FILLED_BY_PACKETS);
-            it.number(4, TYPE_ADDRESS);
-            it.number(5, 4);
+            it.number(4, kind);
+            it.number(5, len);
             it.number(10, id);
         });
     }
@@ -90,7 +91,7 @@ impl Table<'_> {
 
     /// A known client goes where it went, a new one is drawn; both are remembered from now on.
     fn affinity(&mut self, chain: &str, balance: &Balance, seconds: u32) {
-        let remember = |rule: &mut Rule<'_, '_>, at: &SocketAddrV4| {
+        let remember = |rule: &mut Rule<'_, '_>, at: &SocketAddr| {
             rule.payload(Field::Source, FIRST).remember(&clients(chain, at), FIRST, seconds);
         };
         for at in &balance.endpoints {
@@ -109,7 +110,7 @@ impl Table<'_> {
         &mut self,
         chain: &str,
         balance: &Balance,
-        when_drawn: impl Fn(&mut Rule<'_, '_>, &SocketAddrV4),
+        when_drawn: impl Fn(&mut Rule<'_, '_>, &SocketAddr),
     ) {
         for (at, n_left) in balance.endpoints.iter().zip((1..=n_endpoints(balance)).rev()) {
             self.rule(chain, |it| {
@@ -125,17 +126,18 @@ impl Table<'_> {
 
     /// Picks a number and looks its endpoint up.
     fn look_up(&mut self, chain: &str, balance: &Balance, map: &str) {
-        let element = |(index, at): (u32, &SocketAddrV4)| {
-            let value = [at.ip().octets(), padded(&at.port().to_be_bytes())].concat();
+        let element = |(index, at): (u32, &SocketAddr)| {
+            let value = [&octets(at.ip())[..], &padded(&at.port().to_be_bytes())].concat();
             (index.to_ne_bytes().to_vec(), Data::Bytes(value))
         };
         let elements: Vec<_> = (0..).zip(&balance.endpoints).map(element).collect();
-        let value = (TYPE_ADDRESS << 6 | TYPE_PORT, 8);
+        let value = joined(&[self.address(), (TYPE_PORT, 4)]);
         self.set(map, &Shape { key: (TYPE_NUMBER, 4), data: Some(value) }, &elements);
         self.rule(chain, |it| {
             of_protocol(it, balance);
             it.random(n_endpoints(balance), FIRST);
-            it.value_of(map, FIRST, FIRST).destination_nat(FIRST, word(1));
+            let port = it.behind_address(0);
+            it.value_of(map, FIRST, FIRST).destination_nat(FIRST, port);
         });
     }
 }
@@ -149,7 +151,7 @@ fn of_protocol(rule: &mut Rule<'_, '_>, balance: &Balance) {
     rule.meta(Meta::Protocol, FIRST).compare(FIRST, Compare::Equal, &[balance.protocol.number()]);
 }
 
-fn translate(rule: &mut Rule<'_, '_>, to: &SocketAddrV4) {
-    rule.constant(&to.ip().octets(), FIRST).constant(&to.port().to_be_bytes(), word(4));
+fn translate(rule: &mut Rule<'_, '_>, to: &SocketAddr) {
+    rule.constant(&octets(to.ip()), FIRST).constant(&to.port().to_be_bytes(), word(4));
     rule.destination_nat(FIRST, word(4));
 }

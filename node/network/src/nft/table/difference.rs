@@ -4,12 +4,12 @@
 //! chain goes before the chain does, and comes after it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::balance::{client_sets, endpoint_map};
 use super::{
     BY_ADDRESS, BY_HOST_PORT, BY_NODE_PORT, Compare, Data, ELEMENTS_PER_MESSAGE, Field, GUARDED,
-    PODS, REFUSED, Table, Verdict, address_in, data, padded, socket_key,
+    PODS, REFUSED, Table, Verdict, address_in, data, padded, socket_key, twice,
 };
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
@@ -143,7 +143,7 @@ fn chains(rules: &Ruleset) -> BTreeMap<String, Body<'_>> {
     balances.chain(sources).collect()
 }
 
-fn sources_chain((address, protocol, port): &(Ipv4Addr, Protocol, u16)) -> String {
+fn sources_chain((address, protocol, port): &(IpAddr, Protocol, u16)) -> String {
     format!("sources-{address}/{}/{port}", protocol.name())
 }
 
@@ -155,7 +155,7 @@ fn elements(rules: &Ruleset) -> BTreeMap<&'static str, Elements> {
         (key.concat(), Data::Verdict(chain.clone()))
     });
     let guarded = rules.guarded.keys().map(|at| (socket_key(at), Data::Verdict(sources_chain(at))));
-    let pods = rules.pods.iter().map(|it| ([it.octets(), it.octets()].concat(), Data::None));
+    let pods = rules.pods.iter().map(|it| (twice(*it), Data::None));
     BTreeMap::from([
         (BY_HOST_PORT, rules.host_ports.iter().map(goto).collect()),
         (BY_ADDRESS, rules.addresses.iter().map(goto).collect()),

@@ -9,13 +9,13 @@
 //! packet, in either direction, without a search for it; TCP is told by a reset.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::{
-    Batch, Compare, Data, FIRST, Field, Meta, Rule, Shape, TYPE_ADDRESS, TYPE_PORT, TYPE_PROTOCOL,
-    TYPE_VERDICT, Table, Verdict, create_table, delete_table, socket_key, word,
+    Batch, Compare, Data, FIRST, Field, Meta, Rule, Shape, TYPE_VERDICT, Table, Verdict,
+    create_table, delete_table, joined, socket_key, twice,
 };
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family, octets};
 use crate::ipam::Protocol;
 use crate::nft::expression::Tracked;
 use crate::policies::{Opening, Peer, Policies, Port, Way};
@@ -64,19 +64,18 @@ struct Sets<'a> {
 impl Table<'_> {
     fn groups(&mut self, policies: &Policies, sets: &Sets<'_>) {
         for (group, addresses) in &policies.peers {
-            let elements = addresses.iter().map(|it| (it.octets().to_vec(), Data::None));
-            let shape = Shape { key: (TYPE_ADDRESS, 4), data: None };
+            let elements = addresses.iter().map(|it| (octets(*it), Data::None));
+            let shape = Shape { key: self.address(), data: None };
             self.set(&sets.peers[group.as_str()], &shape, &elements.collect::<Vec<_>>());
         }
         for (group, sockets) in &policies.sockets {
             let elements = sockets.iter().map(|it| (socket_key(it), Data::None));
-            let key = TYPE_ADDRESS << 12 | TYPE_PROTOCOL << 6 | TYPE_PORT;
-            let shape = Shape { key: (key, 12), data: None };
+            let shape = Shape { key: self.socket(), data: None };
             self.set(&sets.sockets[group.as_str()], &shape, &elements.collect::<Vec<_>>());
         }
         let pods = policies.ingress.pods.keys().chain(policies.egress.pods.keys());
-        let pods: BTreeSet<_> = pods.map(|it| [it.octets(), it.octets()].concat()).collect();
-        let shape = Shape { key: (TYPE_ADDRESS << 6 | TYPE_ADDRESS, 8), data: None };
+        let pods: BTreeSet<_> = pods.map(|it| twice(*it)).collect();
+        let shape = Shape { key: joined(&[self.address(); 2]), data: None };
         let elements: Vec<_> = pods.into_iter().map(|it| (it, Data::None)).collect();
         self.set(THEMSELVES, &shape, &elements);
     }
@@ -115,18 +114,22 @@ impl Side<'_> {
             close(chain, table);
         }
         let pods = format!("{name}-pods");
-        let element = |(pod, titles): (&Ipv4Addr, &Vec<String>)| {
-            (pod.octets().to_vec(), Data::Verdict(lists[titles].clone()))
+        let element = |(pod, titles): (&IpAddr, &Vec<String>)| {
+            (octets(*pod), Data::Verdict(lists[titles].clone()))
         };
-        let shape = Shape { key: (TYPE_ADDRESS, 4), data: Some((TYPE_VERDICT, 0)) };
+        let shape = Shape { key: table.address(), data: Some((TYPE_VERDICT, 0)) };
         table.set(&pods, &shape, &way.pods.iter().map(element).collect::<Vec<_>>());
+        if table.batch.family() == Family::V6 {
+            table.rule(name, pass_neighbour_discovery);
+        }
         // Such a packet passes no check of a connection, so it gets no further than to an open policy.
         table.rule(name, |it| {
             state(it, WITHOUT_CONNECTION).payload(self.own.1, FIRST).verdict_of(&pods, FIRST);
         });
         // Through a service a pod may meet itself, which nothing forbids.
         table.rule(name, |it| {
-            it.connection(Tracked::Client, FIRST).connection(Tracked::Server, word(1));
+            let second = it.behind_address(0);
+            it.connection(Tracked::Client, FIRST).connection(Tracked::Server, second);
             it.in_set(THEMSELVES, FIRST).verdict(Verdict::Accept);
         });
         table.rule(name, |it| {
@@ -190,6 +193,17 @@ impl Side<'_> {
     }
 }
 
+/// IPv6's ARP, which a plugin's bridge shows to these rules. With all its hops left it has passed no router (RFC 4861, 7.1).
+fn pass_neighbour_discovery(rule: &mut Rule<'_, '_>) {
+    const ICMPV6: u8 = 58;
+    const SOLICITATION: u8 = 135;
+    const ADVERTISEMENT: u8 = 136;
+    rule.meta(Meta::Protocol, FIRST).compare(FIRST, Compare::Equal, &[ICMPV6]);
+    rule.payload(Field::HopLimit, FIRST).compare(FIRST, Compare::Equal, &[u8::MAX]);
+    rule.payload(Field::IcmpType, FIRST).compare(FIRST, Compare::AtLeast, &[SOLICITATION]);
+    rule.compare(FIRST, Compare::AtMost, &[ADVERTISEMENT]).verdict(Verdict::Accept);
+}
+
 fn open_port(rule: &mut Rule<'_, '_>, port: &Port, sets: &Sets<'_>) {
     match port {
         Port::Numbers { protocol, first, last } => {
@@ -202,8 +216,9 @@ fn open_port(rule: &mut Rule<'_, '_>, port: &Port, sets: &Sets<'_>) {
             }
         }
         Port::Sockets(group) => {
-            rule.connection(Tracked::Server, FIRST).connection(Tracked::Protocol, word(1));
-            rule.connection(Tracked::ServerPort, word(2));
+            let (protocol, port) = (rule.behind_address(0), rule.behind_address(1));
+            rule.connection(Tracked::Server, FIRST).connection(Tracked::Protocol, protocol);
+            rule.connection(Tracked::ServerPort, port);
             rule.in_set(&sets.sockets[group.as_str()], FIRST);
         }
     }

@@ -1,7 +1,7 @@
 //! The bytes of a whole table, held still; the kernel's own opinion is asked in `tests/kernel.rs`.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use expect_test::expect_file;
 
@@ -11,7 +11,7 @@ use crate::ruleset::{Balance, Source};
 use crate::view::Affinity;
 
 fn rules() -> Ruleset {
-    let endpoint = |last| SocketAddrV4::new(Ipv4Addr::new(10, 244, 0, last), 8080);
+    let endpoint = |last| SocketAddr::new(IpAddr::from([10, 244, 0, last]), 8080);
     let chain = Balance {
         protocol: Protocol::Tcp,
         endpoints: vec![endpoint(2), endpoint(3)],
@@ -30,15 +30,18 @@ fn rules() -> Ruleset {
         dns_address: Ipv4Addr::new(10, 96, 0, 10),
         pod_cidrs: BTreeSet::from(["10.244.0.0/24".parse().unwrap()]),
         addresses: BTreeMap::from([(
-            (Ipv4Addr::new(10, 96, 0, 7), Protocol::Tcp, 80),
+            (IpAddr::from([10, 96, 0, 7]), Protocol::Tcp, 80),
             name.clone(),
         )]),
         node_ports: BTreeMap::from([((Protocol::Tcp, 30080), name.clone())]),
-        host_ports: BTreeMap::from([((Ipv4Addr::LOCALHOST, Protocol::Tcp, 8082), name.clone())]),
+        host_ports: BTreeMap::from([(
+            (Ipv4Addr::LOCALHOST.into(), Protocol::Tcp, 8082),
+            name.clone(),
+        )]),
         guarded: BTreeMap::new(),
-        refused: BTreeSet::from([(Ipv4Addr::new(192, 0, 2, 7), Protocol::Tcp, 80)]),
+        refused: BTreeSet::from([(IpAddr::from([192, 0, 2, 7]), Protocol::Tcp, 80)]),
         chains: BTreeMap::from([(name, chain), ("local".to_owned(), only_inside)]),
-        pods: BTreeSet::from([Ipv4Addr::new(10, 244, 0, 2)]),
+        pods: BTreeSet::from([IpAddr::from([10, 244, 0, 2])]),
         udp: Fronts::default(),
         left_out: 0,
     }
@@ -63,7 +66,7 @@ fn many_elements_are_cut_into_messages_whose_lengths_fit() {
     for index in 0..3000_u16 {
         rules.node_ports.insert((Protocol::Udp, index), chain.clone());
     }
-    let endpoint = |it: u32| SocketAddrV4::new(Ipv4Addr::from(0x0a00_0000 + it), 80);
+    let endpoint = |it: u32| SocketAddr::new(Ipv4Addr::from(0x0a00_0000 + it).into(), 80);
     rules.chains.get_mut(&chain).unwrap().endpoints = (0..1000).map(endpoint).collect();
     let mut batch = Batch::begin();
     write(&rules, &mut batch);

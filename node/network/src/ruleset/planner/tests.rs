@@ -1,6 +1,6 @@
 //! What a change concerns, and that its excerpts tell the truth about the whole.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_protocol::node::Feed;
 use proptest::prelude::*;
@@ -61,7 +61,7 @@ fn of_ten_thousand_services_only_the_changed_one_is_planned() {
         let chains = rules.chains.iter().map(|(at, it)| (at.as_str(), it.endpoints.len()));
         assert_eq!(chains.collect::<Vec<_>>(), [("service-default/s7/udp/1", n_endpoints)]);
     }
-    let with_pod = Site { pods: vec![(Ipv4Addr::new(10, 244, 0, 2), vec![])], ..site() };
+    let with_pod = Site { pods: vec![(IpAddr::from([10, 244, 0, 2]), vec![])], ..site() };
     assert!(follow(&mut planner, &with_pod, &mut view).after.chains.is_empty());
 }
 
@@ -111,7 +111,7 @@ fn step(site: &mut Site, view: &mut View, (what, nth, how): (u8, usize, u8)) {
         _ => {
             let (host_address, protocol) = (None, Protocol::Udp);
             let port = MappedPort { host_address, host_port: number, pod_port: 53, protocol };
-            site.pods = vec![(Ipv4Addr::new(10, 244, 0, 2), vec![port; nth % 2])];
+            site.pods = vec![(IpAddr::from([10, 244, 0, 2]), vec![port; nth % 2])];
             Ok(())
         }
     };

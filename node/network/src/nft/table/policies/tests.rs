@@ -1,5 +1,7 @@
 //! The bytes of a whole table, held still; what the kernel makes of such a one is asked in `tests/kernel/policies.rs`.
 
+use std::net::Ipv4Addr;
+
 use expect_test::expect_file;
 
 use super::*;
@@ -10,14 +12,14 @@ fn policies() -> Policies {
         except: except.iter().map(|it| it.parse().unwrap()).collect(),
     };
     let numbers = |protocol, first, last| Port::Numbers { protocol, first, last };
-    let db = Ipv4Addr::new(10, 244, 0, 2);
+    let db = IpAddr::from([10, 244, 0, 2]);
     let title = || "default/db".to_owned();
     let way = |openings| Way {
         pods: [(db, vec![title()])].into(),
         policies: [(title(), openings)].into(),
     };
     let sql = || "own TCP sql".to_owned();
-    let web = [2, 3].map(|it| Ipv4Addr::new(10, 244, 1, it));
+    let web = [2, 3].map(|it| IpAddr::from([10, 244, 1, it]));
     Policies {
         ingress: way(vec![Opening {
             peers: Some(vec![
