@@ -9,6 +9,8 @@ use std::io;
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
+use self::message::Hooks;
+use self::table::senders::Senders;
 use crate::cidr::Family;
 use crate::policies::Policies;
 use crate::ruleset::Ruleset;
@@ -132,6 +134,17 @@ pub fn replace_policies<'a>(
     commit(batch, table)
 }
 
+/// Makes these pods send under their own addresses alone, and no others.
+pub fn replace_senders(table: &str, senders: &Senders) -> Result<(), NftError> {
+    // A kernel without rules for bridges would refuse even that there are none.
+    if senders.is_empty() && number(Hooks::BRIDGES, table)?.is_none() {
+        return Ok(());
+    }
+    let mut batch = message::Batch::of(Hooks::BRIDGES);
+    table::senders::write(table, senders, &mut batch);
+    commit(batch, table)
+}
+
 /// Whether the kernel takes rules of this family; nothing stays of the try.
 pub fn try_out(family: Family, table: &str) -> Result<(), NftError> {
     let table = format!("{table}.try");
@@ -140,7 +153,7 @@ pub fn try_out(family: Family, table: &str) -> Result<(), NftError> {
     commit(batch, &table)
 }
 
-/// Removes the table of each family; one that does not exist is fine.
+/// Removes the table of each family and that of bridges; one that does not exist is fine.
 pub fn remove(name: &str) -> Result<(), NftError> {
     for family in Family::BOTH {
         forwarding::withdraw(TableId { family, name })?;
@@ -153,18 +166,19 @@ pub fn remove(name: &str) -> Result<(), NftError> {
             commit(batch, name)?;
         }
     }
-    Ok(())
+    replace_senders(name, &Senders::new())
 }
 
 /// True if the kernel has the table.
 pub fn exists<'a>(table: impl Into<TableId<'a>>) -> Result<bool, NftError> {
-    Ok(number(table.into())?.is_some())
+    let table = table.into();
+    Ok(number(table.family.into(), table.name)?.is_some())
 }
 
 /// The kernel's number of the table, if there is one.
-fn number(TableId { family, name: table }: TableId<'_>) -> Result<Option<Vec<u8>>, NftError> {
+fn number(hooks: Hooks, table: &str) -> Result<Option<Vec<u8>>, NftError> {
     const HANDLE: u16 = 4; // NFTA_TABLE_HANDLE
-    let request = table::get_table(family, table);
+    let request = table::get_table(hooks, table);
     let socket = open()?;
     send(&socket, &request)?;
     let (answer, _) = socket.recv_from_full().map_err(NftError::Socket)?;

@@ -107,6 +107,11 @@ impl Told {
         }
     }
 
+    /// Whether the cluster has a policy, for whichever node's pods.
+    pub fn has_any(&self) -> bool {
+        self.subjects().is_some()
+    }
+
     /// Whether a policy is for this pod.
     pub fn closes(&self, pod_uid: &str) -> bool {
         let subject = self.subjects().and_then(|it| it.get(pod_uid));

@@ -8,9 +8,9 @@ use futures::future::{Either, select};
 use kactor_runtime::env::Env;
 use tokio::sync::Notify;
 
-use crate::cidr::Family;
+use crate::nft;
 use crate::nft::mark::{self, Mark};
-use crate::nft::{self, TableId};
+use crate::nft::message::Hooks;
 use crate::ruleset::Ruleset;
 
 const LOOK_EVERY: Duration = Duration::from_secs(15);
@@ -20,7 +20,7 @@ pub(super) struct Kept {
     /// One of its chains that always has rules.
     chain: &'static str,
     /// Of those that were written, as they were then.
-    marks: BTreeMap<Family, Mark>,
+    marks: BTreeMap<Hooks, Mark>,
     looked: Duration,
 }
 
@@ -45,8 +45,8 @@ impl Kept {
             if env.monotonic() >= due {
                 self.looked = env.monotonic();
                 // What cannot be asked now is asked at the next look.
-                let is_other = |(family, mark): (&Family, &Mark)| {
-                    self.read(*family).is_some_and(|it| it != *mark)
+                let is_other = |(hooks, mark): (&Hooks, &Mark)| {
+                    self.read(*hooks).is_some_and(|it| it != *mark)
                 };
                 if self.marks.iter().any(is_other)
                     || rules.iter().any(|it| nft::let_forward(it).is_err())
@@ -62,17 +62,18 @@ impl Kept {
     }
 
     /// The kernel has just taken it.
-    pub(super) fn written(&mut self, env: &Env, family: Family) {
-        self.marks.remove(&family);
+    pub(super) fn written(&mut self, env: &Env, hooks: impl Into<Hooks>) {
+        let hooks = hooks.into();
+        self.marks.remove(&hooks);
         // Else one family that changes all the time would put the look at the other off.
         if self.marks.is_empty() {
             self.looked = env.monotonic();
         }
-        let mark = self.read(family);
-        self.marks.extend(mark.map(|it| (family, it)));
+        let mark = self.read(hooks);
+        self.marks.extend(mark.map(|it| (hooks, it)));
     }
 
-    fn read(&self, family: Family) -> Option<Mark> {
-        mark::read(TableId { family, name: &self.table }, self.chain).ok()
+    fn read(&self, hooks: Hooks) -> Option<Mark> {
+        mark::read_in(hooks, &self.table, self.chain).ok()
     }
 }

@@ -18,6 +18,9 @@ use tokio::sync::Notify;
 use super::kept::Kept;
 use super::{Network, RETRY_MAX, RETRY_MIN};
 use crate::cidr::Family;
+use crate::ipam::Lease;
+use crate::nft::message::Hooks;
+use crate::nft::table::senders::Senders;
 use crate::nft::{self, TableId};
 use crate::policies::{self, Policies, Told};
 
@@ -35,6 +38,14 @@ pub(super) struct Closing {
     /// As `Network::written`.
     pub(super) written: watch::Sender<u64>,
     unenforced: watch::Sender<Option<Unenforced>>,
+}
+
+/// What the kernel was last told of who may send what.
+#[derive(Default)]
+struct Guarded {
+    senders: Option<Senders>,
+    /// That it refused, which is said once.
+    is_refused: bool,
 }
 
 impl Closing {
@@ -83,13 +94,16 @@ impl Closing {
 impl Network {
     pub(super) async fn keep_policies(self: Arc<Self>) {
         let mut last: BTreeMap<Family, Policies> = BTreeMap::new();
+        let mut guarded = Guarded::default();
         let mut retry = RETRY_MIN;
         let mut kept = Kept::new(&self.names.policies, "ingress");
         loop {
             if kept.news(&self.env, &self.closing.wake, &[]).await {
                 last.clear();
+                guarded.senders = None;
             }
             let wanted = self.wanted.load(Ordering::SeqCst);
+            self.hold_senders(&mut guarded, &mut kept);
             let mut refusal = None;
             for &family in self.families() {
                 let rules = self.plan_policies(family);
@@ -116,6 +130,43 @@ impl Network {
             retry = RETRY_MIN;
             self.closing.written.send_replace(wanted);
         }
+    }
+
+    /// A refusal holds nothing else up: many kernels have no rules for bridges. The next pod is the next try.
+    fn hold_senders(&self, guarded: &mut Guarded, kept: &mut Kept) {
+        let senders = self.plan_senders();
+        let Some(senders) = senders.filter(|it| guarded.senders.as_ref() != Some(it)) else {
+            return;
+        };
+        let written = nft::replace_senders(&self.names.policies, &senders);
+        if let (Err(error), false) = (&written, guarded.is_refused) {
+            let text = chain(error);
+            tracing::warn!(
+                text,
+                "pods with NET_RAW can pass for others before network policies: has this kernel nf_tables for bridges?"
+            );
+        }
+        kept.written(&self.env, Hooks::BRIDGES);
+        *guarded = Guarded { senders: Some(senders), is_refused: written.is_err() };
+    }
+
+    /// As `plan_policies`.
+    fn plan_senders(&self) -> Option<Senders> {
+        if !self.closing.told().is_complete() {
+            return None;
+        }
+        let is_wanted = self.guards_senders();
+        let ledger = self.ledger();
+        let leases = ledger.as_ref()?.leases().filter(|_| is_wanted);
+        let own = |it: &Lease| {
+            Family::BOTH.into_iter().filter_map(|family| it.address_of(family)).collect()
+        };
+        Some(leases.map(|(uid, it)| (self.names.pod_link(uid), own(it))).collect())
+    }
+
+    /// Without policies a pod may route for others, as ever; plugins' links are not ours.
+    fn guards_senders(&self) -> bool {
+        self.plugins.is_none() && self.closing.told().has_any()
     }
 
     /// `None` until everything was told: what an earlier run left stays until then.
@@ -147,7 +198,7 @@ impl Network {
 
     /// Until the kernel has the policies of a pod that has its address.
     pub(super) async fn wait_for_policies(&self, pod_uid: &str) {
-        if !self.closing.told().closes(pod_uid) {
+        if !self.guards_senders() && !self.closing.told().closes(pod_uid) {
             return;
         }
         let wanted = self.wanted.load(Ordering::SeqCst);

@@ -24,6 +24,7 @@ pub fn word(n: u32) -> u32 {
 /// What `meta` reads.
 #[derive(Debug, Clone, Copy)]
 pub enum Meta {
+    EtherType = 1,
     Mark = 3,
     InputName = 6,
     OutputName = 7,
@@ -39,6 +40,8 @@ pub enum Field {
     /// Of IPv6.
     HopLimit,
     IcmpType,
+    /// The IPv4 address that an ARP packet says it is from.
+    ArpSender,
 }
 
 /// What `connection` reads: of the packet's connection, so the same for all its packets in both directions.
@@ -149,6 +152,7 @@ impl Rule<'_, '_> {
             (Field::DestinationPort, _) => (2, 2, 2),
             (Field::HopLimit, _) => (1, 7, 1),
             (Field::IcmpType, _) => (2, 0, 1),
+            (Field::ArpSender, _) => (1, 14, 4),
         };
         self.add("payload", |it| {
             it.number(1, into);

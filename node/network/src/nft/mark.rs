@@ -2,6 +2,7 @@
 //!
 //! The kernel numbers tables and rules, and gives no number twice. So another table in its place is seen as well.
 
+use super::message::Hooks;
 use super::{NftError, TableId, dump, message, number};
 
 const GET_RULE: u16 = 7;
@@ -18,11 +19,16 @@ pub struct Mark {
 /// Costs the same however large the table is. `chain` is one that has rules whenever the table is there.
 pub fn read<'a>(table: impl Into<TableId<'a>>, chain: &str) -> Result<Mark, NftError> {
     let table = table.into();
-    let request = message::dump_request(table.family, GET_RULE, |it| {
-        it.text(1, table.name);
+    read_in(table.family.into(), table.name, chain)
+}
+
+/// The same of a table that may be the bridges'.
+pub fn read_in(hooks: Hooks, table: &str, chain: &str) -> Result<Mark, NftError> {
+    let request = message::dump_request(hooks, GET_RULE, |it| {
+        it.text(1, table);
         it.text(2, chain);
     });
-    let rules = dump(&request, table.name)?.unwrap_or_default().into_iter().flatten();
+    let rules = dump(&request, table)?.unwrap_or_default().into_iter().flatten();
     let rules = rules.filter(|it| it.0 == RULE_HANDLE).map(|it| it.1).collect();
-    Ok(Mark { table: number(table)?, rules })
+    Ok(Mark { table: number(hooks, table)?, rules })
 }

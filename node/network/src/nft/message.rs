@@ -27,9 +27,24 @@ pub fn family_number(family: Family) -> u8 {
     }
 }
 
+/// Which packets a table is for: those of a family, or frames on bridges.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hooks(u8);
+
+impl Hooks {
+    /// NFPROTO_BRIDGE.
+    pub const BRIDGES: Self = Self(7);
+}
+
+impl From<Family> for Hooks {
+    fn from(family: Family) -> Self {
+        Self(family_number(family))
+    }
+}
+
 /// Messages that the kernel carries out together or not at all.
 pub struct Batch {
-    family: Family,
+    hooks: Hooks,
     bytes: Vec<u8>,
     sequence: u32,
     titles: Vec<String>,
@@ -55,14 +70,16 @@ impl Batch {
         Self::of(Family::V4)
     }
 
-    pub fn of(family: Family) -> Self {
-        let mut out = Self { family, bytes: Vec::new(), sequence: 0, titles: Vec::new() };
+    pub fn of(hooks: impl Into<Hooks>) -> Self {
+        let mut out =
+            Self { hooks: hooks.into(), bytes: Vec::new(), sequence: 0, titles: Vec::new() };
         out.frame((BATCH_BEGIN, 0), 0, SUBSYSTEM, "begin".to_owned(), |_| {});
         out
     }
 
+    /// Of the addresses in its rules. On bridges a rule says itself when it means IPv6.
     pub fn family(&self) -> Family {
-        self.family
+        if self.hooks == Family::V6.into() { Family::V6 } else { Family::V4 }
     }
 
     /// One message of the nftables subsystem. `title` is for errors.
@@ -73,7 +90,7 @@ impl Batch {
         title: String,
         body: impl FnOnce(&mut Attributes<'_>),
     ) {
-        self.frame((SUBSYSTEM << 8 | kind, flags), family_number(self.family), 0, title, body);
+        self.frame((SUBSYSTEM << 8 | kind, flags), self.hooks.0, 0, title, body);
     }
 
     /// Without the frames that begin and end it.
@@ -102,25 +119,33 @@ impl Batch {
 }
 
 /// A request outside of any batch.
-pub fn request(family: Family, kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    single(family, (SUBSYSTEM, kind), 0, body)
+pub fn request(
+    hooks: impl Into<Hooks>,
+    kind: u16,
+    body: impl FnOnce(&mut Attributes<'_>),
+) -> Vec<u8> {
+    single(hooks, (SUBSYSTEM, kind), 0, body)
 }
 
 /// A request whose answer is everything that fits.
-pub fn dump_request(family: Family, kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    single(family, (SUBSYSTEM, kind), DUMP, body)
+pub fn dump_request(
+    hooks: impl Into<Hooks>,
+    kind: u16,
+    body: impl FnOnce(&mut Attributes<'_>),
+) -> Vec<u8> {
+    single(hooks, (SUBSYSTEM, kind), DUMP, body)
 }
 
 /// One message to a subsystem of netfilter.
 pub fn single(
-    family: Family,
+    hooks: impl Into<Hooks>,
     (subsystem, kind): (u16, u16),
     flags: u16,
     body: impl FnOnce(&mut Attributes<'_>),
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     let kind = subsystem << 8 | kind;
-    let head = Head { kind, flags, sequence: 0, family: family_number(family), resource: 0 };
+    let head = Head { kind, flags, sequence: 0, family: hooks.into().0, resource: 0 };
     frame(&mut bytes, &head, body);
     bytes
 }

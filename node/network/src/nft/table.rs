@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub use self::balance::client_sets;
 pub use self::difference::Standing;
 use super::expression::{Compare, FIRST, Field, Meta, Rule, Verdict, data, verdict_data, word};
-use super::message::{Attributes, Batch, CREATE, request};
+use super::message::{Attributes, Batch, CREATE, Hooks, request};
 use crate::cidr::{Cidr, Family, octets};
 use crate::ipam::Protocol;
 use crate::ruleset::Ruleset;
@@ -24,6 +24,7 @@ use crate::ruleset::planner::Change;
 mod balance;
 mod difference;
 pub mod policies;
+pub mod senders;
 
 const NEW_TABLE: u16 = 0;
 const GET_TABLE: u16 = 1;
@@ -61,8 +62,8 @@ pub fn delete_table(name: &str, batch: &mut Batch) {
     batch.message(DELETE_TABLE, 0, format!("delete table {name}"), |it| it.text(1, name));
 }
 
-pub fn get_table(family: Family, name: &str) -> Vec<u8> {
-    request(family, GET_TABLE, |it| it.text(1, name))
+pub fn get_table(hooks: Hooks, name: &str) -> Vec<u8> {
+    request(hooks, GET_TABLE, |it| it.text(1, name))
 }
 
 /// Makes a table with the chains that rules hang on, and takes it away again.

@@ -145,3 +145,51 @@ fn a_plugins_pods_have_both_families_with_services_and_policies() {
         purge(INSTANCE).unwrap();
     });
 }
+
+fn forged_packets_are_dropped(Scene { run, a, b, .. }: &Scene) {
+    let server = within(b, || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 5353)).unwrap());
+    server.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    let families = [
+        ["10.244.0.99", "10.244.0.2", "10.244.0.3"],
+        ["fd00:244::99", "fd00:244::2", "fd00:244::3"],
+    ];
+    within(a, || {
+        ip("addr add 10.244.0.99/32 dev eth0") + &ip("addr add fd00:244::99/128 dev eth0 nodad")
+    });
+    // What `b` hears up to the packet that `a` sends under its own address.
+    let heard = |[forged, own, to]: [&str; 3]| {
+        within(a, || {
+            for (from, word) in [(forged, b"forged"), (own, b"honest")] {
+                UdpSocket::bind(at(from, 0)).unwrap().send_to(word, at(to, 5353)).unwrap();
+            }
+        });
+        let (mut word, mut n_heard) = ([0; 6], 0);
+        while &word != b"honest" {
+            server.recv(&mut word).unwrap();
+            n_heard += 1;
+        }
+        n_heard
+    };
+    assert_eq!(families.map(heard), [2, 2], "a cluster without policies");
+    tell_policy(&run.machine, &run.network, Some(json!({"ingress": [{}], "egress": null})));
+    assert_eq!(families.map(heard), [1, 1]);
+    tell_policy(&run.machine, &run.network, None);
+    assert_eq!(families.map(heard), [2, 2]);
+    tell_policy(&run.machine, &run.network, Some(json!({"ingress": [{}], "egress": null})));
+    purge(INSTANCE).unwrap();
+    assert_eq!(
+        nft::mark::read_in(
+            nft::message::Hooks::BRIDGES,
+            &format!("kactor_{INSTANCE}.policies"),
+            "ingress"
+        )
+        .unwrap(),
+        nft::mark::read("none", "ingress").unwrap()
+    );
+}
+
+#[test]
+fn where_there_are_policies_a_pod_sends_under_its_own_addresses_alone() {
+    in_scene("0", forged_packets_are_dropped);
+    in_scene("1", forged_packets_are_dropped);
+}
