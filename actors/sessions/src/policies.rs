@@ -2,11 +2,11 @@
 //!
 //! Pure. Selectors are resolved here and not on the nodes: this host has every pod in its view already, with indexes by
 //! label, while N nodes would each follow the labels of all pods and match them again. A node hears only of policies
-//! for its own pods, and of the others' addresses in sheets of at most 256, so that one pod of 5,000 that comes or goes
+//! for its own pods, and of the others' addresses in sheets of at most 256 pods, so that one pod of 5,000 that comes or goes
 //! costs a few kilobytes where somebody names it, and nothing elsewhere. A group that many policies name is made once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -124,6 +124,12 @@ fn address(pod: &Pod) -> Option<Ipv4Addr> {
     pod.ips.iter().find_map(|it| it.parse().ok())
 }
 
+/// Each of the pod's addresses, behind that of IPv4: all stand in the sheet of that one.
+fn addresses(pod: &Pod) -> impl Iterator<Item = (Ipv4Addr, IpAddr)> {
+    let first = address(pod);
+    pod.ips.iter().filter_map(move |it| first.zip(it.parse().ok()))
+}
+
 fn named_ports(pod: &Pod) -> Vec<NamedPort> {
     let port = |it: &ContainerPort| {
         let port = u16::try_from(it.port).ok().filter(|_| !it.name.is_empty())?;
@@ -161,17 +167,20 @@ fn sheets_of(name: &str, group: &Group, pods: Vec<&Arc<Pod>>, view: &ClusterView
                 selector.matches(&it.meta.labels)
                     && is_within(it.meta.namespace(), namespaces, view)
             });
-            let members = members.filter_map(|it| address(it));
+            let members = members.flat_map(|it| addresses(it));
             let sheet = |group, addresses| Sheet::Peers { group, addresses };
-            by_network(name, members.map(|it| (it, it)), sheet)
+            by_network(name, members, sheet)
         }
         Group::Port { protocol, name: wanted } => {
             let mut found = Vec::new();
             for pod in pods {
-                let Some(address) = address(pod) else { continue };
                 let ports = named_ports(pod).into_iter();
                 let ports = ports.filter(|it| it.name == *wanted && it.protocol == *protocol);
-                found.extend(ports.map(|it| (address, SocketAddrV4::new(address, it.port))));
+                for port in ports {
+                    found.extend(
+                        addresses(pod).map(|(first, it)| (first, SocketAddr::new(it, port.port))),
+                    );
+                }
             }
             let sheet = |group, sockets| {
                 let protocol = protocol.clone();

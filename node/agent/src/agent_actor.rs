@@ -426,8 +426,8 @@ impl AgentActor {
             change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
         let is_own = feed == Feed::Nodes && change.name == self.host.config.node_name;
         if let (true, Some(node)) = (is_own, &object) {
-            if let Some(cidr) = node_object::pod_cidr(node) {
-                self.set_up_network(cidr);
+            if let Some(cidrs) = node_object::pod_cidrs(node) {
+                self.set_up_network(&cidrs);
             }
             if self.node_uid != change.uid.as_str() {
                 self.node_uid = change.uid.as_str().to_owned();

@@ -230,9 +230,11 @@ pub fn service_links(services: &[LinkedService]) -> Vec<(String, String)> {
             let name = port.name.to_uppercase().replace('-', "_");
             out.push((format!("{prefix}_SERVICE_PORT_{name}"), port.port.to_string()));
         }
+        let address = &service.address;
+        let host = if address.contains(':') { format!("[{address}]") } else { address.clone() };
         for (index, port) in service.ports.iter().enumerate() {
             let protocol = port.protocol.to_lowercase();
-            let url = format!("{protocol}://{}:{}", service.address, port.port);
+            let url = format!("{protocol}://{host}:{}", port.port);
             if index == 0 {
                 out.push((format!("{prefix}_PORT"), url.clone()));
             }
@@ -344,6 +346,9 @@ mod tests {
             address: "10.0.0.1".to_owned(),
             ports: vec![port],
         };
+        let of_ipv6 = LinkedService { address: "fd00::1".to_owned(), ..service.clone() };
+        let url = ("MY_WEB_PORT".to_owned(), "tcp://[fd00::1]:80".to_owned());
+        assert!(service_links(&[of_ipv6]).contains(&url));
         let text: Vec<String> =
             service_links(&[service]).iter().map(|(k, v)| format!("{k}={v}")).collect();
         assert_eq!(text[0], "MY_WEB_SERVICE_HOST=10.0.0.1");

@@ -272,6 +272,12 @@ pub fn pod_cidr(node: &Value) -> Option<&str> {
     node["spec"]["podCIDR"].as_str().filter(|it| !it.is_empty())
 }
 
+/// The same, and in a dual-stack cluster that of IPv6 behind a comma.
+pub fn pod_cidrs(node: &Value) -> Option<String> {
+    let all = [pod_cidr(node)?].into_iter().chain(node["spec"]["podCIDRs"][1].as_str());
+    Some(all.collect::<Vec<_>>().join(","))
+}
+
 /// Whether the control plane took this node for lost: only it says `Unknown`.
 pub fn is_given_up(node: &Value) -> bool {
     let conditions = node["status"]["conditions"].as_array();

@@ -208,7 +208,7 @@ pub struct Unenforced {
 
 /// The services, endpoints, nodes and policies that the host's proxy, DNS, routes and rules are made of.
 pub trait NetworkFeed: Send + Sync {
-    /// The node was given this pod CIDR. `Err` says why the pod network cannot be set up.
+    /// The node was given this pod CIDR, `V4` or `V4,V6`. `Err` says why the pod network cannot be set up.
     fn configure(&self, pod_cidr: &str) -> Result<(), String>;
     /// The feed comes anew: what is not named from here to `complete` no longer exists.
     fn begin(&self, _feed: Feed) {}

@@ -6,7 +6,7 @@
 //! can't pretend (exec, attach) it refuses by name.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -54,12 +54,14 @@ pub struct HollowDriver {
 struct World {
     sandboxes: BTreeMap<SandboxId, SandboxStatus>,
     range: Option<(Ipv4Addr, u32)>,
+    /// Where that of IPv6 begins, in a dual-stack cluster.
+    range6: Option<Ipv6Addr>,
     next_address: u32,
 }
 
 /// Why a text is no pod CIDR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no IPv4 CIDR such as 10.244.0.0/24")]
+#[error("{0:?} is no IPv4 CIDR such as 10.244.0.0/24, alone or with one of IPv6 behind a comma")]
 pub struct BadCidr(pub String);
 
 impl HollowDriver {
@@ -67,14 +69,19 @@ impl HollowDriver {
         Self { env, events: EventFeed::default(), world: Mutex::default() }
     }
 
-    /// From now on new sandboxes get addresses of this range.
+    /// From now on new sandboxes get addresses of this range, `V4` or `V4,V6`.
     pub fn set_pod_cidr(&self, cidr: &str) -> Result<(), BadCidr> {
-        let parsed = cidr.split_once('/').and_then(|(address, prefix)| {
+        let bad = || BadCidr(cidr.to_owned());
+        let (first, second) = cidr.split_once(',').map_or((cidr, None), |it| (it.0, Some(it.1)));
+        let start = |it: &str| it.split_once('/').and_then(|it| it.0.parse().ok()).ok_or_else(bad);
+        let range6 = second.map(start).transpose()?;
+        let parsed = first.split_once('/').and_then(|(address, prefix)| {
             let prefix: u32 = prefix.parse().ok().filter(|it| *it <= 30)?;
             Some((address.parse::<Ipv4Addr>().ok()?, prefix))
         });
-        let (address, prefix) = parsed.ok_or_else(|| BadCidr(cidr.to_owned()))?;
-        self.world().range = Some((address, 1 << (32 - prefix)));
+        let (address, prefix) = parsed.ok_or_else(bad)?;
+        let mut world = self.world();
+        (world.range, world.range6) = (Some((address, 1 << (32 - prefix))), range6);
         Ok(())
     }
 
@@ -199,8 +206,8 @@ impl HollowDriver {
 }
 
 impl World {
-    /// The next address that no sandbox has; the first of the range is the gateway's.
-    fn address(&mut self) -> Option<IpAddr> {
+    /// The next address that no sandbox has; the first of the range is the gateway's. That of IPv6 has the same place in its range.
+    fn addresses(&mut self) -> Option<Vec<IpAddr>> {
         let (first, size) = self.range?;
         let usable = size.saturating_sub(2).max(1);
         for _ in 0..usable {
@@ -209,7 +216,10 @@ impl World {
             self.next_address = host;
             let address = IpAddr::from(Ipv4Addr::from_bits(first.to_bits().wrapping_add(host)));
             if !self.sandboxes.values().any(|it| it.addresses.contains(&address)) {
-                return Some(address);
+                let twin = |it: Ipv6Addr| {
+                    Ipv6Addr::from_bits(it.to_bits().wrapping_add(host.into())).into()
+                };
+                return Some([address].into_iter().chain(self.range6.map(twin)).collect());
             }
         }
         None
@@ -299,7 +309,7 @@ impl Driver for HollowDriver {
                     doing: doing(),
                     why: "the node's pod CIDR is not known or used up".to_owned(),
                 };
-                vec![world.address().ok_or_else(none)?]
+                world.addresses().ok_or_else(none)?
             }
         };
         let status = SandboxStatus {
@@ -478,6 +488,15 @@ mod tests {
         block_on(driver.remove_sandbox(&SandboxId("2".to_owned()))).unwrap();
         let again = block_on(driver.create_sandbox(&SandboxSpec::new("x", "d", "p"))).unwrap();
         assert_eq!(again.addresses[0].to_string(), "10.1.2.4");
+    }
+
+    #[test]
+    fn a_pod_of_a_dual_stack_node_has_an_address_of_each_family() {
+        let (_machine, driver) = driver();
+        driver.set_pod_cidr("10.1.2.0/29,fd00:1::/64").unwrap();
+        let made = block_on(driver.create_sandbox(&SandboxSpec::new("x", "d", "p"))).unwrap();
+        assert_eq!(format!("{:?}", made.addresses), "[10.1.2.2, fd00:1::2]");
+        assert!(driver.set_pod_cidr("10.1.2.0/29,10.1.3.0/29").is_err());
     }
 
     #[test]

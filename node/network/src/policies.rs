@@ -155,7 +155,7 @@ pub fn plan(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -
     for sheet in told.sheets.values() {
         match sheet {
             Sheet::Peers { group, addresses } => {
-                let addresses = addresses.iter().map(|it| IpAddr::from(*it));
+                let addresses = addresses.iter().copied();
                 out.peers
                     .entry(group.clone())
                     .or_default()
@@ -163,8 +163,7 @@ pub fn plan(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -
             }
             Sheet::Sockets { group, protocol, sockets } => {
                 let Some(protocol) = Protocol::parse(protocol) else { continue };
-                let sockets =
-                    sockets.iter().map(|it| (IpAddr::from(*it.ip()), protocol, it.port()));
+                let sockets = sockets.iter().map(|it| (it.ip(), protocol, it.port()));
                 let sockets = sockets.filter(|it| family.has(it.0));
                 out.sockets.entry(group.clone()).or_default().extend(sockets);
             }

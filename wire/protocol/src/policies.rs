@@ -4,7 +4,7 @@
 //! that comes or goes costs a node the few addresses around it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,17 +14,17 @@ pub enum Sheet {
     /// The node's own pods, by uid; missing while the cluster has no policy. A pod is in it before it has an address.
     Subjects(BTreeMap<String, Subject>),
     Policy(Policy),
-    /// Some of the pods that rules know as `group`.
+    /// Some of the pods that rules know as `group`, by their addresses of both families.
     Peers {
         group: String,
-        addresses: BTreeSet<Ipv4Addr>,
+        addresses: BTreeSet<IpAddr>,
     },
     /// Some of the ports that rules know as `group`: a name has another number in each pod.
     Sockets {
         group: String,
         /// `TCP`.
         protocol: String,
-        sockets: BTreeSet<SocketAddrV4>,
+        sockets: BTreeSet<SocketAddr>,
     },
 }
 

@@ -71,6 +71,21 @@ fn a_port_by_name_is_told_as_every_pod_has_it() {
 }
 
 #[test]
+fn a_pod_of_both_families_is_told_with_both() {
+    let pod =
+        r#"pod/web node=n2 port=http:80 .status.podIPs=[{"ip":"10.244.1.2"},{"ip":"fd00::2"}]"#;
+    let rules =
+        r#""egress":[{"to":[{"podSelector":{}}]},{"ports":[{"port":"http","protocol":"TCP"}]}]"#;
+    let world = fixture::parse(&format!(
+        "ns/default\n{pod}\nnetpol/all .spec={{\"podSelector\":{{}},{rules}}}"
+    ));
+    let sheets = Roster::of(world.view()).picture().sheets_for("n2");
+    let all: String = sheets.values().map(|it| String::from_utf8_lossy(it)).collect();
+    assert!(all.contains(r#"["10.244.1.2","fd00::2"]"#), "{all}");
+    assert!(all.contains(r#"["10.244.1.2:80","[fd00::2]:80"]"#), "{all}");
+}
+
+#[test]
 fn without_a_policy_nodes_are_told_nothing() {
     let world = fixture::parse(CLUSTER);
     assert_eq!(Roster::of(world.view()).picture().sheets_for("n1"), Sheets::new());

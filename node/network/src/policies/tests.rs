@@ -76,13 +76,15 @@ fn a_policy_closes_its_pods_in_its_directions_and_opens_what_its_rules_say() {
 #[test]
 fn the_rules_of_ipv6_close_the_same_pods_and_know_blocks_of_their_own() {
     let block = |cidr: &str, except: &[&str]| json!({"Block": {"cidr": cidr, "except": except}});
-    let told = sheets(
+    let mut told = sheets(
         json!([
             {"peers": [block("fd00::/8", &["fd00:1::/32"])], "ports": [{"Named": {"protocol": "TCP", "name": "sql"}}]},
             {"peers": [block("0.0.0.0/0", &[])]},
         ]),
         json!([{"peers": [{"Pods": "web"}]}]),
     );
+    let both = json!({"Peers": {"group": "web", "addresses": ["10.244.1.2", "fd00:245::2"]}});
+    told.change("group web 10.244.1", Some(&both)).unwrap();
     let addresses = [("uid-db".to_owned(), "fd00:244::2".parse().unwrap())].into();
     expect![[r#"
         ingress of fd00:244::2 by default/db
@@ -92,7 +94,7 @@ fn the_rules_of_ipv6_close_the_same_pods_and_know_blocks_of_their_own() {
         egress by default/db: web, every port
         TCP http:
         own TCP sql: fd00:244::2:5432
-        web: {}
+        web: {fd00:245::2}
     "#]]
     .assert_eq(&plan(Family::V6, &told, &addresses).to_string());
 }
