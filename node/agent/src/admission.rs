@@ -108,6 +108,10 @@ fn admit_system(pod: &Pod) -> Result<(), Doom> {
         let why = format!("spec.os.name is {}, and this node runs linux", os.name);
         return refused("PodOSNotSupported", why);
     }
+    if pod.metadata.labels.get("kubernetes.io/os").is_some_and(|it| it != "linux") {
+        let why = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return refused("PodOSSelectorNodeLabelDoesNotMatch", why.to_owned());
+    }
     let mut profiles = pod.spec.all_containers().filter_map(|it| annotated_apparmor(pod, it));
     match profiles.find(|(_, profile)| *profile != "unconfined") {
         Some((key, profile)) => refused(
@@ -245,6 +249,17 @@ mod tests {
             let doom = admit(&pod, &[], Taken { pods: 1, ..Taken::default() }).err();
             assert_eq!(doom.as_ref().map(|it| it.reason.as_str()), expected.map(|it| it.0));
             assert!(doom.zip(expected).is_none_or(|(doom, it)| doom.message.contains(it.1)));
+        }
+    }
+
+    #[test]
+    fn a_label_that_names_another_system_is_refused() {
+        for (os, expected) in
+            [("linux", None), ("windows", Some("PodOSSelectorNodeLabelDoesNotMatch"))]
+        {
+            let mut pod = pod(r#""containers":[{"name":"a"}]"#);
+            pod.metadata.labels.insert("kubernetes.io/os".to_owned(), os.to_owned());
+            assert_eq!(admit_system(&pod).err().map(|it| it.reason).as_deref(), expected);
         }
     }
 

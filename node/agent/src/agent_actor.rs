@@ -26,6 +26,7 @@ use crate::folders;
 use crate::machine::Doom;
 use crate::node_object::{self, Health, Machine};
 use crate::perform::{Host, refusal};
+use crate::placement::Place;
 use crate::pod_actor::{LookAgain, PodActor, PodEnded, PodWanted};
 use crate::pod_logs::PodLogs;
 use crate::ports::{NetworkFeed, Session, Unanswered};
@@ -33,6 +34,7 @@ use crate::spec::{self, Metadata, Pod};
 use crate::upkeep::Upkeep;
 
 mod amounts;
+mod doubts;
 mod driver_look;
 pub mod going_down;
 mod host_look;
@@ -69,6 +71,7 @@ pub struct AgentActor {
     pods: BTreeMap<String, Running>,
     /// Pods whose name is still taken by one before them, by (namespace, name).
     queued: BTreeMap<(String, String), ObjectChange>,
+    doubts: doubts::Doubts,
     /// Every pod of this node as the API last sent it, by uid: what the kubelet's API lists.
     objects: BTreeMap<String, Bytes>,
     feeds: BTreeMap<Feed, FeedState>,
@@ -125,6 +128,7 @@ impl AgentActor {
             upkeep: Upkeep::default(),
             pods: BTreeMap::new(),
             queued: BTreeMap::new(),
+            doubts: doubts::Doubts::default(),
             objects: BTreeMap::new(),
             feeds: BTreeMap::new(),
             registered: false,
@@ -317,6 +321,9 @@ impl AgentActor {
         if !started && let Err(doom) = admitted {
             return self.refuse(&change, &status, &doom, ctx);
         }
+        if !started && pod.metadata.deletion_timestamp.is_none() && self.doubts(&change, ctx) {
+            return;
+        }
         let pod = if started { self.allocated(pod, &status) } else { pod };
         self.start(key, pod, status);
     }
@@ -426,6 +433,7 @@ impl AgentActor {
             change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
         let is_own = feed == Feed::Nodes && change.name == self.host.config.node_name;
         if let (true, Some(node)) = (is_own, &object) {
+            self.doubts.place = Some(Place::of(node));
             if let Some(cidr) = node_object::pod_cidr(node) {
                 self.set_up_network(cidr);
             }

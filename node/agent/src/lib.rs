@@ -36,6 +36,7 @@ pub mod observe;
 pub mod open_stream;
 pub mod own_conditions;
 pub mod perform;
+mod placement;
 pub mod pod_actor;
 pub mod pod_files;
 pub mod pod_link;

@@ -20,6 +20,7 @@ mod volume_device;
 
 pub use self::claims::{ClaimUse, PodClaim};
 pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
+pub(crate) use self::tolerations::Toleration;
 pub use self::volume_device::VolumeDevice;
 
 /// The pod's identity and what its node must run.
@@ -95,7 +96,7 @@ pub struct PodSpec {
     #[serde(default, rename = "tolerations", deserialize_with = "tolerations::memory_pressure")]
     pub tolerates_memory_pressure: bool,
 
-    // Other actors' business: the scheduler's, admission's, the garbage collector's.
+    // Other actors' business: the scheduler's, admission's, the garbage collector's. Before a pod begins, `placement` reads some.
     #[serde(default, rename = "serviceAccount")]
     _service_account: Ignored,
     #[serde(default, rename = "automountServiceAccountToken")]

@@ -30,7 +30,8 @@ impl AgentActor {
             }
         }
         let host = self.host.clone();
-        let live: BTreeSet<String> = self.pods.keys().cloned().collect();
+        let live: BTreeSet<String> =
+            self.pods.keys().chain(self.doubts.pods.keys()).cloned().collect();
         let left = storage_news::left(&host, &live);
         let equipped = take_back_left(&host, &live);
         let logs = PodLogs::of(&host);

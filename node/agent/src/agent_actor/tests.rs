@@ -17,19 +17,24 @@ use crate::perform::NodeConfig;
 use crate::ports::ControlPlane;
 use crate::start::{AGENT, NodeParts};
 
+mod doubts;
 mod going_down;
 mod own_cpus;
 mod own_status;
 mod rounds;
 
 /// Takes every write, and keeps it: the name of its object, or its resource where it has none yet. Writes wait while a test holds the lock.
+/// Whoever asks for the node gets the last field.
 #[derive(Default)]
-struct Notes(Mutex<Vec<(String, Value)>>, tokio::sync::RwLock<()>);
+struct Notes(Mutex<Vec<(String, Value)>>, tokio::sync::RwLock<()>, Mutex<Value>);
 
 #[async_trait]
 impl ControlPlane for Notes {
     async fn call(&self, call: CallApi) -> Result<ApiReply, Unanswered> {
         let _turn = self.1.read().await;
+        if call.verb == ApiVerb::Get && call.target.resource == "nodes" {
+            return Ok(ApiReply { code: 200, body: self.2.lock().unwrap().to_string().into() });
+        }
         let body = serde_json::from_slice(&call.body).unwrap_or_default();
         self.0.lock().unwrap().push((call.target.name.unwrap_or(call.target.resource), body));
         Ok(ApiReply { code: 200, body: Bytes::new() })

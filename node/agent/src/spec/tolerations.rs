@@ -1,4 +1,4 @@
-//! The one thing that a node asks of a pod's tolerations: may it come while memory runs short?
+//! What a node asks of a pod's tolerations: may it come while memory runs short, and while the node has a taint?
 
 use serde::Deserialize;
 
@@ -6,7 +6,7 @@ const MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Toleration {
+pub(crate) struct Toleration {
     key: String,
     operator: String,
     value: String,
@@ -14,12 +14,13 @@ struct Toleration {
 }
 
 impl Toleration {
-    fn is_of_memory_pressure(&self) -> bool {
-        let of_taint = self.key.is_empty() || self.key == MEMORY_PRESSURE;
-        let of_effect = self.effect.is_empty() || self.effect == "NoSchedule";
+    /// For however long: when that is over, the control plane evicts the pod.
+    pub(crate) fn tolerates(&self, key: &str, value: &str, effect: &str) -> bool {
+        let of_taint = self.key.is_empty() || self.key == key;
+        let of_effect = self.effect.is_empty() || self.effect == effect;
         let of_value = match self.operator.as_str() {
             "Exists" => true,
-            "" | "Equal" => self.value.is_empty(),
+            "" | "Equal" => self.value == value,
             _ => false,
         };
         of_taint && of_effect && of_value
@@ -28,5 +29,5 @@ impl Toleration {
 
 pub(super) fn memory_pressure<'de, D: serde::Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
     let all = Option::<Vec<Toleration>>::deserialize(from)?.unwrap_or_default();
-    Ok(all.iter().any(Toleration::is_of_memory_pressure))
+    Ok(all.iter().any(|it| it.tolerates(MEMORY_PRESSURE, "", "NoSchedule")))
 }
