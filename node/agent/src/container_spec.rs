@@ -149,6 +149,8 @@ pub struct RunInputs<'a> {
     /// Files that the agent wrote for this container: `/etc/hosts`, `/etc/resolv.conf`, the termination log.
     pub files: Vec<(PathBuf, String)>,
     pub log_path: PathBuf,
+    /// Where `Localhost` seccomp profiles lie.
+    pub profiles: PathBuf,
     /// Memory of the node, for the score by which the kernel picks what to kill.
     pub node_memory_bytes: u64,
 }
@@ -176,7 +178,7 @@ pub fn container_spec(
     // One without a limit of its own may use all that the pod has.
     out.huge_page_limits = huge_pages::limits(&pod.spec.resources);
     out.huge_page_limits.extend(huge_pages::limits(&container.resources));
-    out.security = security(pod, container);
+    out.security = security(pod, container, &inputs.profiles);
     out.stdin = match (container.stdin, container.stdin_once) {
         (false, _) => Stdin::Closed,
         (true, false) => Stdin::Open,
@@ -421,7 +423,7 @@ fn oom_score_adj(pod: &Pod, memory_request: i64, node_memory_bytes: u64) -> i32 
     }
 }
 
-fn security(pod: &Pod, container: &Container) -> Security {
+fn security(pod: &Pod, container: &Container, profiles: &Path) -> Security {
     let (own, shared) = (&container.security_context, &pod.spec.security_context);
     let privileged = own.privileged.unwrap_or(false);
     let mut groups = shared.supplemental_groups.clone();
@@ -439,7 +441,10 @@ fn security(pod: &Pod, container: &Container) -> Security {
             add: own.capabilities.add.clone(),
             drop: own.capabilities.drop.clone(),
         },
-        seccomp: seccomp(own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref())),
+        seccomp: seccomp(
+            own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()),
+            profiles,
+        ),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         selinux: own.se_linux_options.as_ref().or(shared.se_linux_options.as_ref()).map(label),
         without_apparmor: own.app_armor_profile.is_some()
@@ -466,12 +471,10 @@ fn label(it: &SeLinuxOptions) -> SelinuxLabel {
     }
 }
 
-fn seccomp(profile: Option<&SeccompProfile>) -> Seccomp {
+fn seccomp(profile: Option<&SeccompProfile>, profiles: &Path) -> Seccomp {
     match profile.map(|it| (it.kind.as_str(), &it.localhost_profile)) {
         Some(("RuntimeDefault", _)) => Seccomp::RuntimeDefault,
-        Some(("Localhost", Some(path))) => {
-            Seccomp::Localhost(Path::new("/var/lib/kubelet/seccomp").join(path))
-        }
+        Some(("Localhost", Some(path))) => Seccomp::Localhost(profiles.join(path)),
         _ => Seccomp::Unconfined,
     }
 }

@@ -54,6 +54,7 @@ pub fn unmount_driven(root: &Path) -> io::Result<()> {
 pub struct HostVolumes {
     env: Env,
     root: PathBuf,
+    kubelet_dir: PathBuf,
     storage: Option<Arc<Storage>>,
     /// Held by whoever looks at a disk and mounts it.
     disks: tokio::sync::Mutex<()>,
@@ -62,7 +63,13 @@ pub struct HostVolumes {
 impl HostVolumes {
     /// `root` is what `/var/lib/kubelet` is on an ordinary host.
     pub fn new(env: Env, root: PathBuf) -> Self {
-        Self { env, root, storage: None, disks: tokio::sync::Mutex::new(()) }
+        Self {
+            env,
+            kubelet_dir: root.clone(),
+            root,
+            storage: None,
+            disks: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// With the storage drivers whose sockets are below `folder`, which is theirs as `/var/lib/kubelet` is on an ordinary host.
@@ -70,7 +77,7 @@ impl HostVolumes {
         // Drivers have other working directories.
         let folder = &std::path::absolute(folder)?;
         let storage = Storage::start(&self.env, folder, &ledger(&self.root), DRIVER_CALL_MAX)?;
-        Ok(Self { storage: Some(storage), ..self })
+        Ok(Self { storage: Some(storage), kubelet_dir: folder.clone(), ..self })
     }
 
     fn pod_folder(&self, uid: &str) -> PathBuf {
@@ -258,6 +265,10 @@ impl VolumeHost for HostVolumes {
             Err(VolumeFailure { why })
         })
         .await
+    }
+
+    fn kubelet_dir(&self) -> PathBuf {
+        self.kubelet_dir.clone()
     }
 
     fn folders(&self) -> PathBuf {

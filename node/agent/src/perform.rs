@@ -555,6 +555,7 @@ async fn prepare(
         sub_paths: &sub_paths,
         files,
         log_path: PodLogs::of(host).file(&pod.metadata, &container.name, attempt),
+        profiles: host.volumes.kubelet_dir().join("seccomp"),
         node_memory_bytes: host.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs).map_err(|it| it.to_string())?;

@@ -150,6 +150,10 @@ pub trait VolumeHost: Send + Sync {
     }
     /// The container has started, and has what was held for it.
     async fn let_go(&self, _pod_uid: &str, _container: &str) {}
+    /// Where people and their plugins expect the node's files (`--kubelet-dir`).
+    fn kubelet_dir(&self) -> PathBuf {
+        PathBuf::from("/var/lib/kubelet")
+    }
     /// Where folders are that are PersistentVolumes of this node.
     fn folders(&self) -> PathBuf;
     /// Removes such a folder with all that is in it. Doing it again does nothing.

@@ -28,6 +28,7 @@ fn run_of(pod: &Pod) -> Result<ContainerSpec, SpecError> {
         sub_paths: &sub_paths,
         files: vec![(PathBuf::from("/h"), "/etc/hosts".to_owned())],
         log_path: PathBuf::from("/log"),
+        profiles: PathBuf::from("/own/seccomp"),
         node_memory_bytes: 1000,
     };
     container_spec(pod, &pod.spec.containers[0], inputs)
@@ -227,7 +228,7 @@ fn a_containers_security_goes_before_the_pods() {
         "securityContext":{"runAsUser":5,"runAsGroup":6,"fsGroup":9,"supplementalGroups":[8],
         "seLinuxOptions":{"level":"s0:c1,c2","type":"t"}}"#,
     );
-    let got = security(&pod, &pod.spec.containers[0]);
+    let got = security(&pod, &pod.spec.containers[0], Path::new("/"));
     assert_eq!((got.run_as_user, got.run_as_group), (Some(7), Some(6)));
     assert_eq!(got.supplemental_groups, [8, 9]);
     assert!(got.no_new_privileges);
@@ -241,4 +242,11 @@ fn host_names_are_the_pods() {
     assert_eq!(hostname(&other, "cluster.local"), "any.name");
     let named = pod(r#""containers":[],"hostname":"h","subdomain":"s","setHostnameAsFQDN":true"#);
     assert_eq!(hostname(&named, "cluster.local"), "h.s.default.svc.cluster.local");
+}
+
+#[test]
+fn a_local_seccomp_profile_lies_in_the_nodes_folder() {
+    let profile = r#"{"type":"Localhost","localhostProfile":"a/b.json"}"#;
+    let spec = spec_of(&format!(r#""securityContext":{{"seccompProfile":{profile}}}"#)).unwrap();
+    assert_eq!(spec.security.seccomp, Seccomp::Localhost("/own/seccomp/a/b.json".into()));
 }
