@@ -98,6 +98,8 @@ pub struct ContainerSeen {
     pub image_reason: Option<&'static str>,
     /// The digest it runs from, once known.
     pub image_id: String,
+    /// Of its newest run, if the driver tells.
+    pub user: Option<kactor_drivers::ContainerUser>,
     pub run: Run,
     /// The run before this one.
     pub last: Option<Ended>,

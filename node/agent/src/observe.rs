@@ -180,6 +180,7 @@ fn merge_container(state: &mut ContainerSeen, it: &ContainerStatus) {
     state.round = Some(noted(ROUND));
     state.restarts = it.id().attempt;
     state.image_id = it.image_id.clone();
+    state.user = it.user.clone();
     match &it.state {
         ContainerState::Created => {}
         ContainerState::Running { started, .. } => {
@@ -292,6 +293,7 @@ mod tests {
             created: Timestamp(1),
             state,
             warnings: vec![],
+            user: None,
         }
     }
 

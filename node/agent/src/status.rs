@@ -234,6 +234,12 @@ impl Shown<'_> {
         if !container.volume_mounts.is_empty() {
             out["volumeMounts"] = mounts::shown(&container.volume_mounts, it).into();
         }
+        if let Some(user) = &it.user {
+            out["user"]["linux"] = json!({ "uid": user.uid, "gid": user.gid });
+            if !user.groups.is_empty() {
+                out["user"]["linux"]["supplementalGroups"] = json!(user.groups);
+            }
+        }
         if !is_ephemeral {
             out["started"] = json!(matches!(it.run, Run::Running { .. }) && it.startup_passed);
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kactor_drivers::{
-    ContainerId, ContainerSpec, ContainerState, ContainerStatus, DriverError, ExitReason,
-    NetworkMode, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
+    ContainerId, ContainerSpec, ContainerState, ContainerStatus, ContainerUser, DriverError,
+    ExitReason, NetworkMode, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
 };
 use kactor_plugins::Code;
 use kactor_protocol::Timestamp;
@@ -170,13 +170,13 @@ impl Inner {
 
     /// `None` if it went meanwhile.
     pub async fn state_of(&self, cri_id: &str) -> Result<Option<ContainerState>, DriverError> {
-        Ok(self.status_of(cri_id).await?.map(|(_, state)| state))
+        Ok(self.status_of(cri_id).await?.map(|(_, state, _)| state))
     }
 
     async fn status_of(
         &self,
         cri_id: &str,
-    ) -> Result<Option<(Timestamp, ContainerState)>, DriverError> {
+    ) -> Result<Option<(Timestamp, ContainerState, Option<ContainerUser>)>, DriverError> {
         let asked = api::StatusOf { id: cri_id.to_owned(), verbose: true };
         let answer = self.runtime.ask("ContainerStatus", &asked, SOON).await;
         let answer: api::ContainerStatusResponse = match answer {
@@ -184,11 +184,13 @@ impl Inner {
             other => other.map_err(|it| self.runtime.error("looking at a container", it))?,
         };
         let status = answer.status.unwrap_or_default();
-        Ok(Some((time(status.created_at), state(&status, pid(&answer.info)))))
+        Ok(Some((time(status.created_at), state(&status, pid(&answer.info)), user(&status))))
     }
 
     async fn described(&self, it: FoundContainer) -> Result<Option<ContainerStatus>, DriverError> {
-        let Some((created, state)) = self.status_of(&it.cri_id).await? else { return Ok(None) };
+        let Some((created, state, user)) = self.status_of(&it.cri_id).await? else {
+            return Ok(None);
+        };
         Ok(Some(ContainerStatus {
             spec: it.spec,
             external_id: format!("{}://{}", self.runtime.make.scheme(), it.cri_id),
@@ -196,6 +198,7 @@ impl Inner {
             created,
             state,
             warnings: Vec::new(),
+            user,
         }))
     }
 
@@ -271,6 +274,13 @@ pub fn running_pid(state: &ContainerState) -> Option<i32> {
     }
 }
 
+fn user(status: &api::ContainerStatus) -> Option<ContainerUser> {
+    let it = status.user.as_ref()?.linux.as_ref()?;
+    let id = |it: &i64| u32::try_from(*it).ok();
+    let groups = it.supplemental_groups.iter().map(id).collect::<Option<_>>()?;
+    Some(ContainerUser { uid: id(&it.uid)?, gid: id(&it.gid)?, groups })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -286,7 +296,19 @@ mod tests {
             exit_code,
             reason: reason.to_owned(),
             message: "why".to_owned(),
+            user: None,
         }
+    }
+
+    #[test]
+    fn a_user_is_told_whole_or_not_at_all() {
+        let of = |uid| {
+            let linux = api::LinuxContainerUser { uid, gid: 2, supplemental_groups: vec![2, 3] };
+            let told = Some(api::ContainerUser { linux: Some(linux) });
+            user(&api::ContainerStatus { user: told, ..ended(0, "") })
+        };
+        assert_eq!(of(1), Some(ContainerUser { uid: 1, gid: 2, groups: vec![2, 3] }));
+        assert_eq!((of(-1), user(&ended(0, ""))), (None, None));
     }
 
     #[test]

@@ -60,6 +60,7 @@ impl Found {
             created: self.created(),
             state: state(&self.state(), self.created()),
             warnings: self.label(labels::WARNINGS).unwrap_or_default(),
+            user: None,
         })
     }
 

@@ -351,6 +351,7 @@ impl Driver for HollowDriver {
             created: now,
             state: ContainerState::Created,
             warnings: Vec::new(),
+            user: None,
             spec: spec.clone(),
         });
         sandbox.containers.sort_by(|a, b| {

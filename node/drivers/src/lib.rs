@@ -37,5 +37,6 @@ pub use spec::{
     SelinuxLabel, Stdin, Terminal,
 };
 pub use status::{
-    ContainerState, ContainerStats, ContainerStatus, ExitReason, SandboxState, SandboxStatus,
+    ContainerState, ContainerStats, ContainerStatus, ContainerUser, ExitReason, SandboxState,
+    SandboxStatus,
 };

@@ -43,6 +43,18 @@ pub struct ContainerStatus {
     pub state: ContainerState,
     /// What was asked for and left out on this machine, in sentences (a refused oom_score_adj).
     pub warnings: Vec<String>,
+    /// `None` where the runtime does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<ContainerUser>,
+}
+
+/// Whose a container's first process is when it begins, in the container's own numbers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerUser {
+    pub uid: u32,
+    pub gid: u32,
+    /// All that it is in, `gid` among them.
+    pub groups: Vec<u32>,
 }
 
 impl ContainerStatus {

@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use kactor_drivers::{ContainerSpec, DriverError, SandboxSpec};
+use kactor_drivers::{ContainerSpec, ContainerUser, DriverError, SandboxSpec};
 use kactor_protocol::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,9 @@ pub struct ContainerRecord {
     pub stop_signal: i32,
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// `None` in records of earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<ContainerUser>,
 }
 
 fn first() -> u32 {
@@ -116,6 +119,7 @@ mod tests {
             created,
             stop_signal: 15,
             warnings: Vec::new(),
+            user: None,
         };
         assert_eq!(read_text::<ContainerRecord>(CONTAINER).unwrap(), Some(container));
     }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use kactor_drivers::{DriverError, Security};
+use kactor_drivers::{ContainerUser, DriverError, Security};
 use kactor_images::rooted::Rooted;
 
 const PASSWD_BYTES_MAX: u64 = 1 << 20;
@@ -18,6 +18,14 @@ pub struct Identity {
     /// Sorted, without `gid`.
     pub groups: Vec<u32>,
     pub home: String,
+}
+
+impl Identity {
+    /// As `id` prints it, and containerd tells it: the first group is among the groups.
+    pub fn shown(&self) -> ContainerUser {
+        let groups = std::iter::once(self.gid).chain(self.groups.iter().copied()).collect();
+        ContainerUser { uid: self.uid, gid: self.gid, groups }
+    }
 }
 
 /// Reads the root's passwd and group and decides.

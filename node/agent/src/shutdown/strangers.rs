@@ -183,6 +183,7 @@ mod tests {
                 created: Timestamp(1),
                 state: ContainerState::Running { started: Timestamp(1), pid: 1 },
                 warnings: vec![],
+                user: None,
             }
         };
         SandboxStatus {

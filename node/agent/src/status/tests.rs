@@ -427,3 +427,17 @@ fn only_a_pod_that_makes_room_for_others_is_a_target_of_disruption() {
         assert_eq!(target.is_some_and(|it| it["reason"] == "TerminationByKubelet"), expected);
     }
 }
+
+#[test]
+fn a_container_shows_its_user_where_the_driver_tells() {
+    let pod =
+        crate::spec::parse(br#"{"metadata":{},"spec":{"containers":[{"name":"a"}]}}"#).unwrap();
+    let known = kactor_drivers::ContainerUser { uid: 0, gid: 2, groups: vec![2, 3] };
+    let shown = json!({"linux": {"uid": 0, "gid": 2, "supplementalGroups": [2, 3]}});
+    for (user, expected) in [(Some(known), Some(&shown)), (None, None)] {
+        let mut seen = Observed::default();
+        seen.containers.insert("a".to_owned(), ContainerSeen { user, ..ContainerSeen::default() });
+        let out = status(&pod, &seen, &Value::Null, &HostFacts::default(), Timestamp(0));
+        assert_eq!(out["containerStatuses"][0].get("user"), expected);
+    }
+}

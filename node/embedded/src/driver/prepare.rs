@@ -131,6 +131,7 @@ impl Inner {
         checks::program(spec, &run)?;
         let args = command::command_line(&run, &spec.command, &spec.args);
         let stop_signal = spec.stop_signal.as_deref().or(run.stop_signal.as_deref());
+        let identity = identity(&layout.rootfs(), &run.user, &spec.security)?;
         let record = ContainerRecord {
             format: FORMAT,
             spec: spec.clone(),
@@ -142,6 +143,7 @@ impl Inner {
             created: self.env.wall(),
             stop_signal: signal_number(stop_signal)?,
             warnings: Vec::new(),
+            user: Some(identity.shown()),
         };
         let cgroup = format!("{}/{}", self.cgroup(sandbox), container_dir_name(&spec.id));
         let working_dir = working_dir(&layout.rootfs(), spec, &run.working_dir)?;
@@ -152,7 +154,7 @@ impl Inner {
             args,
             env: command::environment(&run, &spec.env),
             working_dir,
-            identity: identity(&layout.rootfs(), &run.user, &spec.security)?,
+            identity,
             rootfs: shown.as_ref().map_or_else(|| layout.rootfs(), |(root, _)| root.clone()),
             cgroup: cgroup.clone(),
             namespace: target.as_ref().map_or(pod as &dyn NamespacePaths, |it| it),

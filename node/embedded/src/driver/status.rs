@@ -128,6 +128,7 @@ fn container_status(
         created: record.created,
         state: state(shim.as_ref(), is_alive),
         warnings,
+        user: record.user,
         spec: record.spec,
     }))
 }

@@ -62,7 +62,15 @@ fn sandbox(runs: &str) -> SandboxStatus {
             },
         };
         let (external_id, image_id) = (format!("x://{}", &word[..2]), String::new());
-        ContainerStatus { spec, external_id, image_id, created: NOW, state, warnings: vec![] }
+        ContainerStatus {
+            spec,
+            external_id,
+            image_id,
+            created: NOW,
+            state,
+            warnings: vec![],
+            user: None,
+        }
     };
     SandboxStatus {
         spec: SandboxSpec::new("u", "default", "web"),
