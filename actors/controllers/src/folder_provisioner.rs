@@ -2,7 +2,7 @@
 //!
 //! The node makes the folder when a Pod mounts it. The volume's object holds a finalizer that the node alone takes away,
 //! after it has removed the data (`kactor-agent`, `folders`): so that happens once, whoever restarts meanwhile. Only for a
-//! node that is gone it is taken away here.
+//! node that is gone it is taken away here. A volume grows here with its claim; the node raises its quota, and tells the claim.
 
 use std::time::Duration;
 
@@ -23,6 +23,9 @@ use crate::{finalizers, volume_protection};
 
 /// A Node may be made again under its name.
 const QUARANTINE: Duration = Duration::from_secs(40);
+/// On a volume: its node is to look whether the claim knows of its size (`kactor-agent`, `folder_sizes`).
+const GROWN: &str = "kactor.dev/grown";
+const NO_SOURCE: &str = "claim dataSource is not supported: a folder begins empty. Name a class of the storage driver that has the snapshot or volume";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 pub struct FolderProvisioner;
@@ -41,6 +44,13 @@ impl Controller for FolderProvisioner {
         match changed.object() {
             Some(Object::PersistentVolumeClaim(claim)) if is_ours(claim) => {
                 vec![claim.meta.key.clone()]
+            }
+            Some(Object::PersistentVolumeClaim(claim)) => {
+                let key =
+                    claim.volume.as_deref().map(|it| Key::new("", "persistentvolumes", "", it));
+                let volume = key.and_then(|it| view.persistent_volumes().get(&it.ok()?));
+                let small = volume.filter(|it| is_folder(it) && is_outgrown(it, claim));
+                small.map(|it| it.meta.key.clone()).into_iter().collect()
             }
             Some(Object::PersistentVolume(volume)) if is_folder(volume) => {
                 vec![volume.meta.key.clone()]
@@ -71,6 +81,7 @@ impl Controller for FolderProvisioner {
         if let Some(volume) = pass.view.persistent_volumes().get(pass.key)
             && is_folder(volume)
         {
+            grow(&mut plan, volume, pass.view);
             reclaim(&mut plan, volume, pass, missing);
         }
         plan
@@ -140,7 +151,7 @@ fn refusal(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'stat
         (!class.mount_options.is_empty(), "it may have no mountOptions"),
         (claim.is_block, "volumeMode Block is not supported"),
         (claim.selector.is_some(), "claim Selector is not supported"),
-        (claim.has_source, "claim dataSource is not supported"),
+        (claim.has_source, NO_SOURCE),
         (claim.attributes_class.is_some(), "volumeAttributesClassName is not supported"),
     ];
     rows.into_iter().find(|it| it.0).map(|it| it.1)
@@ -186,6 +197,32 @@ fn new_volume(
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
         },
     })
+}
+
+/// Whether its class lets it grow was asked when the claim was changed.
+fn is_outgrown(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    claim.requested_bytes > volume.capacity_bytes
+        && claim.phase == "Bound"
+        && claim.volume.as_deref() == Some(volume.name())
+        && volume.is_held_by(&claim.meta)
+        && !volume.meta.is_terminating()
+}
+
+fn grow(plan: &mut Plan, volume: &PersistentVolume, view: &ClusterView) {
+    let holder = volume.holder.as_ref();
+    let key = holder.map(|it| Key::new("", "persistentvolumeclaims", &it.namespace, &it.name));
+    let claim = key.and_then(|it| view.persistent_volume_claims().get(&it.ok()?));
+    let Some(claim) = claim.filter(|it| is_outgrown(volume, it)) else { return };
+    let (about, name, size) = (&claim.meta.key, volume.name(), &claim.requested);
+    let patch = json!({
+        "metadata": {"annotations": {GROWN: "true"}},
+        "spec": {"capacity": {"storage": size}},
+    });
+    let done = format!("volume {name} has {size}; the claim shows that once a pod has it mounted");
+    let refused = format!("failed to expand volume {name} to {size}");
+    plan.patch_exactly(&volume.meta, patch)
+        .on_done(Note::new(about, Severity::Normal, "FileSystemResizeRequired", done))
+        .on_refused(Note::new(about, Severity::Warning, "VolumeResizeFailed", refused));
 }
 
 /// Deletes a volume whose claim is gone, if its policy says so; the rest is the node's, as long as there is one.
@@ -257,6 +294,25 @@ mod tests {
     }
 
     #[test]
+    fn a_folder_grows_with_its_own_claim_and_never_shrinks() {
+        let ours = "by=kactor.dev/folder claim=default/c@uid-pvc-c";
+        for (volume, size, grows) in [
+            (ours, "2Gi", true),
+            (ours, "1024Mi", false),
+            (ours, "1Mi", false),
+            ("by=example.com/disk claim=default/c@uid-pvc-c", "2Gi", false),
+            ("by=kactor.dev/folder claim=default/c@another", "2Gi", false),
+        ] {
+            let cluster =
+                format!("pv/v size=1Gi {volume} <- subject\npvc/c bound=v size={size}");
+            let planned = plan(&FolderProvisioner, &cluster, 9).to_string();
+            let patch = r#""spec":{"capacity":{"storage":"2Gi"}}"#;
+            assert_eq!(planned.contains(patch) && planned.contains(GROWN), grows, "{planned}");
+            assert_eq!(planned.is_empty(), !grows, "{planned}");
+        }
+    }
+
+    #[test]
     fn a_volume_is_deleted_only_as_it_was_seen() {
         let volume = "pv/v by=kactor.dev/folder reclaim=Delete phase=Released <- subject";
         let planned = plan(&FolderProvisioner, volume, 9);
@@ -289,12 +345,7 @@ mod tests {
             ("", "sc/local by=example.com/disk delayed", NODE, String::new()),
             (".spec.volumeMode=Block", CLASS, NODE, why("volumeMode Block is not supported")),
             (".spec.selector={}", CLASS, NODE, why("claim Selector is not supported")),
-            (
-                r#".spec.dataSource={"kind":"VolumeSnapshot"}"#,
-                CLASS,
-                NODE,
-                why("claim dataSource is not supported"),
-            ),
+            (r#".spec.dataSource={"kind":"VolumeSnapshot"}"#, CLASS, NODE, why(NO_SOURCE)),
             ("", CLASS, "node/n1", looks_on.clone()),
             ("", CLASS, "", looks_on),
             ("deleting=5", CLASS, NODE, String::new()),

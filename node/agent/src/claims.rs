@@ -10,6 +10,7 @@ use kactor_volumes::plan::{HostPathKind, Source, Volume};
 use kactor_volumes::{driven, file_system};
 use serde_json::Value;
 
+use crate::folder_sizes::Claimed;
 use crate::folders::volume_target;
 use crate::perform::{Host, get, read};
 use crate::spec::Pod;
@@ -35,20 +36,31 @@ pub async fn resolve(
     pod: &Pod,
     volumes: &mut [Volume],
 ) -> Result<BTreeMap<String, Source>, String> {
-    let mut out = BTreeMap::new();
+    Ok(resolve_all(host, pod, volumes).await?.0)
+}
+
+/// As `resolve`, and says which of them are folders of this node.
+pub(crate) async fn resolve_all(
+    host: &Host,
+    pod: &Pod,
+    volumes: &mut [Volume],
+) -> Result<(BTreeMap<String, Source>, Vec<Claimed>), String> {
+    let (mut out, mut folders) = (BTreeMap::new(), Vec::new());
     for volume in volumes {
         let Source::Claim { name } = &volume.source else { continue };
         let is_ephemeral = name.is_none();
         let name = name.clone().unwrap_or_else(|| format!("{}-{}", pod.metadata.name, volume.name));
-        let found = find(host, pod, &name, is_ephemeral).await;
-        let found = found.and_then(|it| source_for(pod, &volume.name, &it, &host.config.node_name));
-        let (namespace, own) = (&pod.metadata.namespace, &volume.name);
-        volume.source = found.map_err(|why| {
-            format!("volume \"{own}\": error processing PVC {namespace}/{name}: {why}")
-        })?;
-        out.insert(volume.name.clone(), volume.source.clone());
+        let (namespace, own) = (&pod.metadata.namespace, volume.name.clone());
+        let failed =
+            |why| format!("volume \"{own}\": error processing PVC {namespace}/{name}: {why}");
+        let (claim, found) = find(host, pod, &name, is_ephemeral).await.map_err(failed)?;
+        volume.source = source_for(pod, &own, &found, &host.config.node_name).map_err(failed)?;
+        out.insert(own.clone(), volume.source.clone());
+        if matches!(volume.source, Source::Folder { .. }) {
+            folders.push(Claimed { own, claim, volume: found });
+        }
     }
-    Ok(out)
+    Ok((out, folders))
 }
 
 /// As `resolve` has found them before.
@@ -60,8 +72,13 @@ pub fn recall(known: &BTreeMap<String, Source>, volumes: &mut [Volume]) {
     }
 }
 
-/// The claim's PersistentVolume.
-async fn find(host: &Host, pod: &Pod, name: &str, is_ephemeral: bool) -> Result<Value, String> {
+/// The claim and its PersistentVolume.
+async fn find(
+    host: &Host,
+    pod: &Pod,
+    name: &str,
+    is_ephemeral: bool,
+) -> Result<(Value, Value), String> {
     let claim = get(host, pod, "persistentvolumeclaims", name).await?;
     let claim = claim.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
     if is_ephemeral && !is_owned(&claim, &pod.metadata.uid) {
@@ -76,7 +93,7 @@ async fn find(host: &Host, pod: &Pod, name: &str, is_ephemeral: bool) -> Result<
     if found["spec"]["claimRef"]["uid"] != claim["metadata"]["uid"] {
         return Err(unbound());
     }
-    Ok(found)
+    Ok((claim, found))
 }
 
 fn source_for(pod: &Pod, own: &str, volume: &Value, node: &str) -> Result<Source, String> {

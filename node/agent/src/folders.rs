@@ -13,11 +13,14 @@ use kactor_protocol::node::{
 };
 use serde_json::{Value, json};
 
+use crate::folder_sizes;
 use crate::perform::{Host, read, refusal};
 
 /// First and longest wait after something that failed.
 const AGAIN_FIRST: Duration = Duration::from_secs(1);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// About an hour.
+const GROWTH_ATTEMPTS_MAX: u32 = 64;
 
 /// Volumes whose end is under way, by uid: news of one that is does not begin it again.
 #[derive(Debug, Default)]
@@ -73,11 +76,15 @@ fn due(volume: &Value, node: &str) -> Due {
     }
 }
 
-/// Follows a change of a volume of this node to its end.
+/// Follows a change of a volume of this node: its growth, or its end.
 pub async fn follow(host: Host, change: ObjectChange) {
     let volume: Option<Value> =
         change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
-    if volume.is_none_or(|it| due(&it, &host.config.node_name) == Due::Nothing) {
+    let Some(volume) = volume else { return host.sizes.forget_volume(&change.name) };
+    if folder_sizes::has_grown(&volume) {
+        return follow_growth(&host, &volume).await;
+    }
+    if due(&volume, &host.config.node_name) == Due::Nothing {
         return;
     }
     let uid = change.uid.as_str();
@@ -85,6 +92,21 @@ pub async fn follow(host: Host, change: ObjectChange) {
     let mut wait = AGAIN_FIRST;
     while let Err(why) = end(&host, &change.name, uid).await {
         tracing::warn!(volume = change.name, why, "a volume could not be removed; tried again");
+        host.env.sleep(wait).await;
+        wait = (wait * 2).min(AGAIN_MAX);
+    }
+}
+
+/// It gives up in the end: each change of a volume begins another one, and so does each pod that gets it.
+async fn follow_growth(host: &Host, volume: &Value) {
+    let mut wait = AGAIN_FIRST;
+    for _ in 0..GROWTH_ATTEMPTS_MAX {
+        let Err(why) = folder_sizes::grow(host, volume).await else { return };
+        let name = kactor_objects::meta::name(volume);
+        tracing::warn!(volume = name, why, "a volume could not grow");
+        if let Some(system) = &host.system {
+            system.note(format!("//persistentvolumes//{name}"), format!("can't grow: {why}"));
+        }
         host.env.sleep(wait).await;
         wait = (wait * 2).min(AGAIN_MAX);
     }

@@ -17,6 +17,7 @@ use kactor_volumes::folder;
 use kactor_volumes::host::{PodVolumes, VolumeError};
 use kactor_volumes::ownership::Change;
 use kactor_volumes::plan::{Source, Volume};
+use kactor_volumes::quota::{self, Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::usage;
 
@@ -277,6 +278,25 @@ impl VolumeHost for HostVolumes {
 
     fn storage(&self) -> Option<Arc<Storage>> {
         self.storage.clone()
+    }
+
+    async fn keep_size(
+        &self,
+        volume: &str,
+        bytes: u64,
+    ) -> Result<Option<Result<Fill, Unkept>>, VolumeFailure> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            match folder::one(&root, &volume).and_then(|it| quota::keep(&it, bytes)) {
+                Ok(kept) => Ok(Some(kept)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => {
+                    let why = format!("setting the project quota of volume {volume}: {error}");
+                    Err(VolumeFailure { why })
+                }
+            }
+        })
+        .await
     }
 
     async fn remove_folder(&self, volume: &str) -> Result<(), VolumeFailure> {

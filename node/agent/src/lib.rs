@@ -16,6 +16,7 @@ pub mod environment;
 pub mod event;
 pub mod eviction;
 pub mod feeds;
+pub mod folder_sizes;
 pub mod folders;
 pub mod fuzz;
 pub mod hollow;

@@ -13,6 +13,7 @@ use kactor_drivers::spec::SandboxId;
 use kactor_drivers::status::SandboxStatus;
 use kactor_images::Pulled;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 use serde_json::{Value, json};
 
@@ -22,6 +23,7 @@ use crate::cpu_policy::MISALIGNED;
 use crate::downward::NodeFacts;
 use crate::effect::{CREATE_ERROR, Effect};
 use crate::environment::{LinkedService, environment, service_links};
+use crate::folder_sizes::Sizes;
 use crate::folders::Ending;
 use crate::host_addresses::HostAddresses;
 use crate::image_access::{NotPulled, may_use, pull};
@@ -44,6 +46,7 @@ use crate::told::Told;
 use crate::{env_files, hooks, image_volumes, read_only_below, runtime_class, sub_paths};
 
 pub use self::devices::{TakingBack, take_back_left};
+pub(crate) use self::storage::{growth, say_grown};
 pub use self::volumes::refresh;
 use self::volumes::{bring_up_to_date, mount_all};
 
@@ -83,6 +86,9 @@ pub struct Host {
     pub tokens: Arc<TokenCache>,
     pub probe_counts: Arc<ProbeCounts>,
     pub ending: Arc<Ending>,
+    pub sizes: Arc<Sizes>,
+    /// Who keeps notes for `kactor why`, once the node is started.
+    pub system: Option<ActorSystem>,
     pub pulled: Arc<Pulled>,
     /// `None` where pods pretend.
     pub gauge: Option<Arc<dyn Gauge>>,
@@ -220,7 +226,7 @@ async fn fetch(host: &Host, pod: &Pod, wanted: &Wanted) -> Result<Fetched, Strin
     Ok(out)
 }
 
-fn core(resource: &str, namespace: &str, name: &str) -> ApiTarget {
+pub(crate) fn core(resource: &str, namespace: &str, name: &str) -> ApiTarget {
     ApiTarget {
         group: String::new(),
         version: "v1".to_owned(),
@@ -303,6 +309,7 @@ async fn unmount(host: &Host, task: &Task, told: &mut Told) -> Effect {
 
 /// Devices and volumes. Doing it again does nothing. A driver of devices that is away keeps no volume from other nodes.
 async fn give_back(host: &Host, uid: &str) -> Result<(), String> {
+    host.sizes.forget_pod(uid);
     let devices = devices::take_back(host, uid).await;
     host.volumes.unmount(uid).await.map_err(|it| chain(&it))?;
     devices
@@ -655,4 +662,4 @@ async fn give_up(host: &Host, task: &Task) -> Effect {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

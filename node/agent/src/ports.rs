@@ -16,6 +16,7 @@ use kactor_protocol::node::{ApiReply, CallApi, Feed, Follow, Following, Heartbea
 use kactor_runtime::watch;
 use kactor_volumes::content::Files;
 use kactor_volumes::plan::{Source, Volume};
+use kactor_volumes::quota::{Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
 use serde_json::Value;
 
@@ -156,6 +157,14 @@ pub trait VolumeHost: Send + Sync {
     }
     /// Where folders are that are PersistentVolumes of this node.
     fn folders(&self) -> PathBuf;
+    /// Holds such a folder to this size, and says how full it is or why that can't be done; `None` while there is no folder.
+    async fn keep_size(
+        &self,
+        _volume: &str,
+        _bytes: u64,
+    ) -> Result<Option<Result<Fill, Unkept>>, VolumeFailure> {
+        Ok(None)
+    }
     /// Removes such a folder with all that is in it. Doing it again does nothing.
     async fn remove_folder(&self, _volume: &str) -> Result<(), VolumeFailure> {
         Ok(())

@@ -88,6 +88,8 @@ impl NodeParts {
             tokens: Arc::new(TokenCache::default()),
             probe_counts: Arc::default(),
             ending: Arc::default(),
+            sizes: Arc::default(),
+            system: None,
             pulled: self.pulled.clone(),
             devices: self.devices.clone(),
             taking_back: Arc::default(),
@@ -126,6 +128,7 @@ pub fn actor_name(base: &str, beside: Option<&str>) -> String {
 /// Starts the streams' actor, then the agent.
 pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, StartError> {
     let NodeSetup { beside, host, machine, network, dialer, door, session, ways } = setup;
+    let host = Host { system: Some(system.clone()), ..host };
     let streams = {
         let host = host.clone();
         let name = actor_name(streams_actor::NAME, beside.as_deref());

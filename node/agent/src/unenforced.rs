@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use kactor_protocol::Timestamp;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::watch;
@@ -27,7 +26,11 @@ pub async fn tell(
             let key =
                 format!("/networking.k8s.io/networkpolicies/{}/{}", policy.namespace, policy.name);
             system.note(key, message.clone());
-            let event = event(policy, &message, node, (host.env.wall(), host.env.random_u64()));
+            let about = json!({
+                "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "namespace": policy.namespace, "name": policy.name, "uid": policy.uid,
+            });
+            let event = event_of(&host, about, ("Warning", "NotEnforced"), &message);
             let target = ApiTarget {
                 group: String::new(),
                 version: "v1".to_owned(),
@@ -60,19 +63,23 @@ fn news<'a>(
     now.policies.iter().filter(|it| !told.contains(*it)).map(|it| (it, now.why.as_str())).collect()
 }
 
-fn event(policy: &PolicyName, message: &str, node: &str, said: (Timestamp, u64)) -> Value {
-    let at = said.0.to_string();
+/// An event of this node about the object that `about` refers to, of a type and with a reason.
+pub(crate) fn event_of(
+    host: &Host,
+    about: Value,
+    (kind, reason): (&str, &str),
+    message: &str,
+) -> Value {
+    let (at, node) = (host.env.wall().to_string(), &host.config.node_name);
+    let name = about["name"].as_str().unwrap_or_default();
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": {
-            "namespace": policy.namespace,
-            "name": format!("{}.{:016x}", policy.name, said.1),
+            "namespace": about["namespace"],
+            "name": format!("{name}.{:016x}", host.env.random_u64()),
         },
-        "involvedObject": {
-            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-            "namespace": policy.namespace, "name": policy.name, "uid": policy.uid,
-        },
-        "reason": "NotEnforced", "message": message, "type": "Warning", "count": 1,
+        "involvedObject": about,
+        "reason": reason, "message": message, "type": kind, "count": 1,
         "firstTimestamp": at, "lastTimestamp": at,
         "source": { "component": "kubelet", "host": node },
         "reportingComponent": "kubelet", "reportingInstance": node,

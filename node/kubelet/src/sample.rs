@@ -165,9 +165,11 @@ impl Sampler {
     }
 }
 
-/// As their drivers said last; none is asked now.
+/// As their drivers and quotas said last; none is asked now.
 pub fn volumes_of(host: &Host, sandbox: &SandboxStatus) -> Vec<VolumeUse> {
-    host.volumes.storage().map(|it| it.usage_of(&sandbox.spec.id.0)).unwrap_or_default()
+    let uid = &sandbox.spec.id.0;
+    let driven = host.volumes.storage().map(|it| it.usage_of(uid)).unwrap_or_default();
+    [driven, host.sizes.usage_of(uid)].concat()
 }
 
 fn running(sandbox: &SandboxStatus) -> Vec<(&ContainerStatus, Timestamp, u32)> {

@@ -1,4 +1,4 @@
-//! How full the volumes of storage drivers are: `kubelet_volume_stats_*` of `/metrics`, and a pod's `volume` in the summary.
+//! How full the volumes of storage drivers and folders with quotas are: `kubelet_volume_stats_*` of `/metrics`, and a pod's `volume` in the summary.
 //!
 //! Names and labels are the contract of kubernetes pkg/kubelet/metrics/collectors/volume_stats.go. Pure.
 

@@ -13,15 +13,21 @@ pub fn all(root: &Path) -> PathBuf {
     root.join("volumes")
 }
 
-/// Removes one with all that is in it; links in it are removed, not followed. One that is gone is no fault.
-pub fn remove(root: &Path, volume: &str) -> io::Result<()> {
+/// Where one is, or will be.
+pub fn one(root: &Path, volume: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(volume).components();
     let is_name = matches!((parts.next(), parts.next()), (Some(Component::Normal(_)), None));
     if !is_name {
         return Err(io::Error::other(format!("{volume:?} is no volume's name")));
     }
-    let folder = all(root).join(volume);
+    Ok(all(root).join(volume))
+}
+
+/// Removes one with all that is in it; links in it are removed, not followed. One that is gone is no fault.
+pub fn remove(root: &Path, volume: &str) -> io::Result<()> {
+    let folder = one(root, volume)?;
     unmount_below(&folder)?;
+    crate::quota::give_up(&folder)?;
     match fs::remove_dir_all(&folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

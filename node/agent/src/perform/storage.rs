@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kactor_csi::{Mount, Storage, StorageError};
 use kactor_drivers::error::chain;
-use kactor_objects::{quantity, storage_names};
+use kactor_objects::{meta, quantity, storage_names};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::time::Timestamp;
 use kactor_volumes::driven::{Driven, Persistent, SecretName};
@@ -299,17 +299,23 @@ impl One<'_> {
         if !grown.map_err(|it| chain(&it))? {
             return Ok(());
         }
-        let namespace = &self.pod.metadata.namespace;
-        let mut target = core("persistentvolumeclaims", namespace, &persistent.claim);
-        target.subresource = Some("status".to_owned());
-        let body = grown_status(&claim, &persistent.capacity).to_string().into();
-        let call = CallApi { verb: ApiVerb::MergePatch, target, options: vec![], body };
-        let reply = self.host.control.call(call).await.map_err(|it| it.to_string())?;
-        match reply.code {
-            // Somebody else changed the claim: the next look says it again.
-            200..300 | 404 | 409 => Ok(()),
-            code => Err(refusal(code, &reply.body)),
-        }
+        // If somebody else changed the claim, the next look says it again.
+        say_grown(self.host, &claim, &persistent.capacity).await.map(drop)
+    }
+}
+
+/// Tells a claim how large its volume is by now; `false` if the claim has changed since it was read.
+pub(crate) async fn say_grown(host: &Host, claim: &Value, capacity: &str) -> Result<bool, String> {
+    let namespace = claim["metadata"]["namespace"].as_str().unwrap_or_default();
+    let mut target = core("persistentvolumeclaims", namespace, meta::name(claim));
+    target.subresource = Some("status".to_owned());
+    let body = grown_status(claim, capacity).to_string().into();
+    let call = CallApi { verb: ApiVerb::MergePatch, target, options: vec![], body };
+    let reply = host.control.call(call).await.map_err(|it| it.to_string())?;
+    match reply.code {
+        200..300 | 404 => Ok(true),
+        409 => Ok(false),
+        code => Err(refusal(code, &reply.body)),
     }
 }
 
@@ -360,7 +366,7 @@ fn expiration(token: &str) -> Option<String> {
 }
 
 /// How large the volume is, if the claim does not know yet that it has grown.
-fn growth(claim: &Value, capacity: &str) -> Option<i64> {
+pub(crate) fn growth(claim: &Value, capacity: &str) -> Option<i64> {
     let size = |it: &Value| quantity::of_json(it).ok().map(|it| it.value());
     let (now, known) = (size(&json!(capacity))?, size(&claim["status"]["capacity"]["storage"])?);
     (now > known).then_some(now)

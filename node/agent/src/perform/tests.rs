@@ -65,7 +65,7 @@ impl ControlPlane for Keys {
     }
 }
 
-fn host(machine: &Machine, control: Arc<dyn ControlPlane>) -> Host {
+pub(crate) fn host(machine: &Machine, control: Arc<dyn ControlPlane>) -> Host {
     let config = NodeConfig {
         node_name: "n".to_owned(),
         domain: "cluster.local".to_owned(),

@@ -10,7 +10,7 @@ use super::{Host, facts, fetch, storage};
 use crate::machine::Observed;
 use crate::references::{self, PodReferences};
 use crate::spec::Pod;
-use crate::{claims, huge_pages, limits};
+use crate::{claims, folder_sizes, huge_pages, limits};
 
 /// Makes the volumes, and says what the pod's claims got.
 pub(super) async fn mount_all(
@@ -19,13 +19,16 @@ pub(super) async fn mount_all(
     seen: &Observed,
 ) -> Result<BTreeMap<String, plan::Source>, String> {
     let mut volumes = wanted(host, pod)?;
-    let mut claims = claims::resolve(host, pod, &mut volumes).await?;
+    let (mut claims, folders) = claims::resolve_all(host, pod, &mut volumes).await?;
     claims.extend(storage::mount(host, pod, &mut volumes).await?);
     claims.extend(mount_file_systems(host, pod, &mut volumes).await?);
-    match make(host, pod, seen, &volumes).await?.1 {
-        None => Ok(claims),
-        Some(why) => Err(why),
+    let trouble = make(host, pod, seen, &volumes).await?.1;
+    for it in &folders {
+        let sized = folder_sizes::begin(host, &pod.metadata.uid, it).await;
+        sized
+            .map_err(|why| format!("MountVolume.SetUp failed for volume \"{}\" : {why}", it.own))?;
     }
+    trouble.map_or(Ok(claims), Err)
 }
 
 /// Has programs of the host mount their volumes, and says which have another source in truth.
@@ -63,6 +66,7 @@ pub async fn refresh(host: &Host, pod: &Pod, seen: &Observed) -> Result<(), Stri
     let (files, mut others): (Vec<_>, Vec<_>) =
         volumes.into_iter().partition(|it| matches!(it.source, plan::Source::Projected { .. }));
     others.retain(|it| matches!(seen.claims.get(&it.name), Some(plan::Source::Mounted { .. })));
+    folder_sizes::measure(host, &pod.metadata.uid).await;
     let trouble = make(host, pod, seen, &files).await?.1;
     claims::resolve(host, pod, &mut others).await?;
     storage::renew(host, pod, &mut others).await?;
