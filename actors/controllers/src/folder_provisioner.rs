@@ -303,8 +303,7 @@ mod tests {
             ("by=example.com/disk claim=default/c@uid-pvc-c", "2Gi", false),
             ("by=kactor.dev/folder claim=default/c@another", "2Gi", false),
         ] {
-            let cluster =
-                format!("pv/v size=1Gi {volume} <- subject\npvc/c bound=v size={size}");
+            let cluster = format!("pv/v size=1Gi {volume} <- subject\npvc/c bound=v size={size}");
             let planned = plan(&FolderProvisioner, &cluster, 9).to_string();
             let patch = r#""spec":{"capacity":{"storage":"2Gi"}}"#;
             assert_eq!(planned.contains(patch) && planned.contains(GROWN), grows, "{planned}");

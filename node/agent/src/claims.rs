@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kactor_protocol::node::{FOLDER_NODE_LABEL, FOLDER_PROVISIONER};
 use kactor_volumes::plan::{HostPathKind, Source, Volume};
-use kactor_volumes::{driven, file_system};
+use kactor_volumes::{driven, file_system, iscsi};
 use serde_json::Value;
 
 use crate::folder_sizes::Claimed;
@@ -97,9 +97,19 @@ async fn find(
 }
 
 fn source_for(pod: &Pod, own: &str, volume: &Value, node: &str) -> Result<Source, String> {
-    let found = check_use(pod, own, volume).and_then(|()| source(volume, node));
+    let found = check_use(pod, own, volume).and_then(|()| {
+        match iscsi::of_volume(volume, is_claimed_to_read(pod, own))? {
+            Some(lun) => Ok(Source::Iscsi(Box::new(lun))),
+            None => source(volume, node),
+        }
+    });
     let name = volume["metadata"]["name"].as_str().unwrap_or_default();
     found.map_err(|why| format!("persistentvolume \"{name}\": {why}"))
+}
+
+pub(crate) fn is_claimed_to_read(pod: &Pod, own: &str) -> bool {
+    let volume = pod.spec.volumes.iter().find(|it| it["name"] == own);
+    volume.is_some_and(|it| it["persistentVolumeClaim"]["readOnly"] == true)
 }
 
 /// What has a file system is mounted, and what has none is a device.
@@ -138,7 +148,7 @@ fn source(volume: &Value, node: &str) -> Result<Source, String> {
     }
     if is_block(volume) {
         let disk = spec["local"]["path"].as_str().map(str::to_owned);
-        let path = disk.ok_or("this node has volumeMode Block for csi and local volumes")?;
+        let path = disk.ok_or("this node has volumeMode Block for csi, iscsi and local volumes")?;
         return Ok(Source::HostPath { path, kind: HostPathKind::BlockDevice });
     }
     let is_folder = meta["annotations"][PROVISIONED_BY] == FOLDER_PROVISIONER;
@@ -164,7 +174,7 @@ fn source(volume: &Value, node: &str) -> Result<Source, String> {
     let fields = spec.as_object().into_iter().flat_map(|it| it.keys());
     let kind = fields.map(String::as_str).find(|it| !COMMON.contains(it)).unwrap_or("unknown");
     Err(format!(
-        "this node does not mount {kind} volumes; csi, hostPath, local and nfs are mounted"
+        "this node does not mount {kind} volumes; csi, hostPath, iscsi, local and nfs are mounted"
     ))
 }
 
@@ -197,9 +207,9 @@ mod tests {
                 Ok(host_path("/a", HostPathKind::DirectoryOrCreate)),
             ),
             (
-                spec(json!({"accessModes": [], "iscsi": {"iqn": "i", "lun": 0}})),
+                spec(json!({"accessModes": [], "fc": {"lun": 0}})),
                 Err(
-                    "this node does not mount iscsi volumes; csi, hostPath, local and nfs are mounted",
+                    "this node does not mount fc volumes; csi, hostPath, iscsi, local and nfs are mounted",
                 ),
             ),
             (
@@ -208,7 +218,7 @@ mod tests {
             ),
             (
                 spec(json!({"volumeMode": "Block", "hostPath": {"path": "/dev/sdb"}})),
-                Err("this node has volumeMode Block for csi and local volumes"),
+                Err("this node has volumeMode Block for csi, iscsi and local volumes"),
             ),
             (
                 spec(json!({"mountOptions": ["noatime"], "hostPath": {"path": "/disk"}})),

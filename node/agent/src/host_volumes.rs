@@ -1,6 +1,6 @@
 //! A pod's volumes on a real host: `kactor-volumes` behind the agent's port, on the lane that may block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -15,17 +15,20 @@ use kactor_volumes::beneath::Beneath;
 use kactor_volumes::content::Files;
 use kactor_volumes::folder;
 use kactor_volumes::host::{PodVolumes, VolumeError};
+use kactor_volumes::iscsi::Lun;
 use kactor_volumes::ownership::Change;
 use kactor_volumes::plan::{Source, Volume};
 use kactor_volumes::quota::{self, Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::usage;
 
+use self::iscsi::Initiator;
 use crate::pod_files::HostNames;
 use crate::ports::{VolumeFailure, VolumeHost};
 use crate::spec::Pod;
 
 mod file_systems;
+mod iscsi;
 
 /// The name of the file that a container's process leaves its last words in.
 const LAST_WORDS: &str = "termination-log";
@@ -57,6 +60,7 @@ pub struct HostVolumes {
     root: PathBuf,
     kubelet_dir: PathBuf,
     storage: Option<Arc<Storage>>,
+    initiator: Option<Initiator>,
     /// Held by whoever looks at a disk and mounts it.
     disks: tokio::sync::Mutex<()>,
 }
@@ -69,6 +73,7 @@ impl HostVolumes {
             kubelet_dir: root.clone(),
             root,
             storage: None,
+            initiator: None,
             disks: tokio::sync::Mutex::new(()),
         }
     }
@@ -78,7 +83,14 @@ impl HostVolumes {
         // Drivers have other working directories.
         let folder = &std::path::absolute(folder)?;
         let storage = Storage::start(&self.env, folder, &ledger(&self.root), DRIVER_CALL_MAX)?;
-        Ok(Self { storage: Some(storage), kubelet_dir: folder.clone(), ..self })
+        let sessions = self.root.join("iscsi.json");
+        let initiator = Some(Initiator::open(self.env.clone(), sessions, storage.clone())?);
+        Ok(Self { storage: Some(storage), initiator, kubelet_dir: folder.clone(), ..self })
+    }
+
+    fn initiator(&self) -> Result<&Initiator, VolumeFailure> {
+        let none = || VolumeFailure { why: "this node does not mount iscsi volumes".to_owned() };
+        self.initiator.as_ref().ok_or_else(none)
     }
 
     fn pod_folder(&self, uid: &str) -> PathBuf {
@@ -135,6 +147,7 @@ fn used_of(volumes: &PodVolumes, wanted: &[Volume]) -> BTreeMap<String, u64> {
         | Source::Claim { .. }
         | Source::FileSystem(_)
         | Source::Driven(_)
+        | Source::Iscsi(_)
         | Source::Mounted { .. }
         | Source::Image { .. } => false,
     };
@@ -195,6 +208,23 @@ impl VolumeHost for HostVolumes {
         self.mount_one(wanted, at).await
     }
 
+    async fn expect_lun(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeFailure> {
+        self.initiator()?.expect(pod_uid, volume).await.map_err(|why| VolumeFailure { why })
+    }
+
+    async fn log_in(
+        &self,
+        pod_uid: &str,
+        lun: &Lun,
+        secret: &BTreeMap<String, String>,
+    ) -> Result<PathBuf, VolumeFailure> {
+        self.initiator()?.log_in(pod_uid, lun, secret).await.map_err(|why| VolumeFailure { why })
+    }
+
+    fn logged_in(&self) -> BTreeSet<String> {
+        self.initiator.as_ref().map(Initiator::pods).unwrap_or_default()
+    }
+
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeFailure> {
         if let Some(storage) = &self.storage {
             storage.unpublish(pod_uid).await.map_err(|it| failure(&it))?;
@@ -210,7 +240,9 @@ impl VolumeHost for HostVolumes {
                 _ => Ok(()),
             }
         })
-        .await
+        .await?;
+        let Some(initiator) = &self.initiator else { return Ok(()) };
+        initiator.log_out(pod_uid).await.map_err(|why| VolumeFailure { why })
     }
 
     async fn write_file(

@@ -15,6 +15,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::node::{ApiReply, CallApi, Feed, Follow, Following, Heartbeat};
 use kactor_runtime::watch;
 use kactor_volumes::content::Files;
+use kactor_volumes::iscsi::Lun;
 use kactor_volumes::plan::{Source, Volume};
 use kactor_volumes::quota::{Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
@@ -125,6 +126,23 @@ pub trait VolumeHost: Send + Sync {
         _volume: &Volume,
     ) -> Result<Option<Source>, VolumeFailure> {
         Ok(None)
+    }
+    /// Shows a PersistentVolume of an iSCSI target as in use until `unmount`: the control plane must know before the login.
+    async fn expect_lun(&self, _pod_uid: &str, _volume: &str) -> Result<(), VolumeFailure> {
+        Ok(())
+    }
+    /// Makes it a disk of this host until `unmount`, and says where that is. `secret` is what its Secret holds.
+    async fn log_in(
+        &self,
+        _pod_uid: &str,
+        _lun: &Lun,
+        _secret: &BTreeMap<String, String>,
+    ) -> Result<PathBuf, VolumeFailure> {
+        Ok(PathBuf::from("/dev/null"))
+    }
+    /// The uids of pods that have such disks, or are about to.
+    fn logged_in(&self) -> BTreeSet<String> {
+        BTreeSet::new()
     }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeFailure>;
     /// Writes a file of the agent's own (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).

@@ -44,9 +44,10 @@ pub async fn tell(host: Host, mut shown: watch::Receiver<Shown>) {
     }
 }
 
-/// Pods that have volumes of drivers and do not live any more. Those that begin from now on are not among them.
+/// Pods that have volumes of drivers or iSCSI targets and do not live any more. Those that begin from now on are not among them.
 pub(crate) fn left(host: &Host, live: &BTreeSet<String>) -> Vec<String> {
-    let all = host.volumes.storage().map(|it| it.pods()).unwrap_or_default();
+    let mut all = host.volumes.storage().map(|it| it.pods()).unwrap_or_default();
+    all.extend(host.volumes.logged_in());
     all.difference(live).cloned().collect()
 }
 

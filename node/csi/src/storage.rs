@@ -107,6 +107,8 @@ pub struct Storage {
     /// Volumes that pods are about to get, by the pods' uids.
     expected: Mutex<BTreeMap<String, BTreeSet<String>>>,
     drivers: Mutex<BTreeMap<String, Driver>>,
+    /// Volumes in use that no driver has.
+    others: Mutex<BTreeSet<String>>,
     shown: watch::Sender<Shown>,
     /// The specification lets a volume have one call at a time.
     turns: Turns,
@@ -135,6 +137,7 @@ impl Storage {
             book,
             expected: Mutex::default(),
             drivers: Mutex::default(),
+            others: Mutex::default(),
             shown: watch::Sender::new(Shown { drivers: Vec::new(), in_use }),
             turns: Turns::default(),
             measured: Mutex::default(),
@@ -168,6 +171,15 @@ impl Storage {
         self.show_again();
     }
 
+    /// Shows volumes as in use that the node attaches by itself, in place of those that it named before.
+    pub fn show_others(&self, names: impl FnOnce() -> BTreeSet<String>) {
+        // They are named under the lock: of two callers the later one has the later names.
+        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        *others = names();
+        drop(others);
+        self.show();
+    }
+
     /// Also what was shown before: whoever was told may have forgotten it.
     pub fn show_again(&self) {
         self.shown.send_if_modified(|_| true);
@@ -177,6 +189,7 @@ impl Storage {
         self.shown.send_if_modified(|it| {
             let mut in_use = self.book.look(|it| it.names());
             in_use.extend(self.expected().values().flatten().cloned());
+            in_use.extend(self.others.lock().unwrap_or_else(PoisonError::into_inner).clone());
             let is_news = it.in_use != in_use;
             it.in_use = in_use;
             is_news

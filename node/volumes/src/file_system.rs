@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Of a `local` volume that names none (as the kubelet has it).
+/// Of a disk whose volume names none (as the kubelet has it).
 const FS_TYPE: &str = "ext4";
 /// Where each kind has its mount points, below the pod's volumes.
 pub(crate) const FOLDERS: [&str; 2] = ["kubernetes.io~nfs", "kubernetes.io~local-volume"];
@@ -62,21 +62,29 @@ impl RawNfs {
 /// Names what no program of the host is told.
 pub fn of_volume(volume: &Value) -> Result<Option<FileSystem>, String> {
     let spec = &volume["spec"];
-    let options = spec["mountOptions"].as_array().into_iter().flatten();
-    let options: Vec<String> = options.filter_map(Value::as_str).map(str::to_owned).collect();
+    let options = mount_options(spec);
     if spec["nfs"].is_object() {
         let nfs = RawNfs::deserialize(&spec["nfs"]).map_err(|error| format!("nfs: {error}"))?;
         return nfs.with(options).map(Some);
     }
     let Some(path) = spec["local"]["path"].as_str() else { return Ok(None) };
-    let named = spec["local"]["fsType"].as_str().filter(|it| !it.is_empty());
-    let fs_type = named.unwrap_or(FS_TYPE).to_owned();
-    // It is a part of a program's name, too.
-    if !fs_type.chars().all(|it| it.is_ascii_alphanumeric()) {
-        return Err(format!("local.fsType: {fs_type:?} is no file system"));
-    }
+    let fs_type = fs_type("local", spec["local"]["fsType"].as_str().unwrap_or_default())?;
     let origin = Origin::Local { path: path.to_owned(), fs_type };
     Ok(Some(FileSystem { origin, options, is_read_only: false }))
+}
+
+pub(crate) fn mount_options(spec: &Value) -> Vec<String> {
+    let options = spec["mountOptions"].as_array().into_iter().flatten();
+    options.filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// Of a disk of this kind. It is a part of a program's name, too.
+pub(crate) fn fs_type(kind: &str, named: &str) -> Result<String, String> {
+    match named {
+        "" => Ok(FS_TYPE.to_owned()),
+        _ if named.chars().all(|it| it.is_ascii_alphanumeric()) => Ok(named.to_owned()),
+        _ => Err(format!("{kind}.fsType: {named:?} is no file system")),
+    }
 }
 
 impl FileSystem {
@@ -89,7 +97,7 @@ impl FileSystem {
 
     /// Files on a server are given to nobody.
     pub(crate) fn is_given_to_group(&self) -> bool {
-        matches!(self.origin, Origin::Local { .. })
+        matches!(self.origin, Origin::Local { .. }) && !self.is_read_only
     }
 
     pub fn fs_type(&self) -> &str {

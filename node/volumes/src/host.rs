@@ -79,6 +79,7 @@ impl PodVolumes {
             // Nothing is made there.
             Source::Claim { .. } => "kubernetes.io~claim",
             Source::Driven(_) => "kubernetes.io~csi",
+            Source::Iscsi(_) => "kubernetes.io~iscsi",
             Source::FileSystem(it) => it.folder(),
             Source::Image { .. } => "kubernetes.io~image",
             Source::EmptyDir { .. } | Source::HugePages { .. } => "kubernetes.io~empty-dir",
@@ -118,7 +119,7 @@ impl PodVolumes {
                 doing(volume, "setting the group of", &path, self.give_to_group(volume, &path))
             }
             Source::Mounted { .. } => Ok(()),
-            Source::Claim { .. } | Source::Driven(_) => {
+            Source::Claim { .. } | Source::Driven(_) | Source::Iscsi(_) => {
                 let unknown = Err(io::Error::other("nobody said where the volume is"));
                 doing(volume, "looking for", &path, unknown)
             }

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::driven::{Driven, RawDriven};
 use crate::file_system::{FileSystem, RawNfs};
+use crate::iscsi::{Lun, RawLun};
 
 /// Mode bits of projected files when the object names none (core/v1 defaults).
 pub const DEFAULT_MODE: u32 = 0o644;
@@ -59,6 +60,8 @@ pub enum Source {
     },
     /// What a program of the host mounts, for this pod alone.
     FileSystem(Box<FileSystem>),
+    /// A disk of an iSCSI target. Whoever logs in puts another source in its place.
+    Iscsi(Box<Lun>),
     /// What a storage driver mounts. Whoever has the drivers puts `Mounted` in its place.
     Driven(Box<Driven>),
     /// A driver has mounted it there; whether its files are still to be given to the pod's group.
@@ -150,6 +153,7 @@ struct RawVolume {
     image: Option<RawImage>,
     csi: Option<RawDriven>,
     nfs: Option<RawNfs>,
+    iscsi: Option<RawLun>,
     /// A template, of which the control plane makes a claim.
     ephemeral: Option<IgnoredAny>,
 }
@@ -333,6 +337,9 @@ fn source(raw: RawVolume) -> Result<Source, String> {
     if let Some(it) = raw.nfs {
         return Ok(Source::FileSystem(Box::new(it.with(Vec::new())?)));
     }
+    if let Some(it) = raw.iscsi {
+        return Ok(Source::Iscsi(Box::new(it.checked()?)));
+    }
     if raw.ephemeral.is_some() {
         return Ok(Source::Claim { name: None });
     }
@@ -423,9 +430,9 @@ mod tests {
 
     #[test]
     fn what_is_not_honoured_is_refused_by_name() {
-        let error = one(json!({ "name": "v", "iscsi": { "iqn": "i", "lun": 0 } })).unwrap_err();
+        let error = one(json!({ "name": "v", "fc": { "lun": 0 } })).unwrap_err();
         assert!(
-            error.starts_with("spec.volumes[0] (v): iscsi") && error.contains("unknown field"),
+            error.starts_with("spec.volumes[0] (v): fc") && error.contains("unknown field"),
             "{error}"
         );
         let error =

@@ -1,12 +1,13 @@
 //! Disks of a node that pods get whole, or with a file system. A disk is a file of the test behind a loop device.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use kactor_tests::harness::kubectl::newest;
 use kactor_tests::harness::process;
 
-use super::{cluster, pod, reaches, ready};
+use super::{cluster, cluster_with, pod, reaches, ready};
 
 const DISK_BYTES: u64 = 64 << 20;
 const WORDS: &str = "hello disk";
@@ -98,4 +99,64 @@ fn an_empty_disk_gets_its_file_system_once() {
     }
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.lines().any(|it| it.starts_with(&format!("{} ", disk.0))), "{mounts}");
+}
+
+#[test]
+fn an_iscsi_disk_is_logged_in_for_its_pods_and_out_after_a_restart() {
+    let with_stand_in = |cluster: &mut kactor_tests::harness::Cluster| {
+        let programs = cluster.folder().join("programs");
+        std::fs::create_dir_all(&programs).unwrap();
+        let program = programs.join("iscsiadm");
+        std::fs::write(&program, include_str!("disks/iscsiadm.sh")).unwrap();
+        std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        cluster.set("PATH", &format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
+    };
+    let Some(mut cluster) = cluster_with(&[], with_stand_in) else { return };
+    let Some(kubectl) = newest(&cluster) else { return };
+    let (disk, target) =
+        (Disk::over(&cluster.folder().join("lun.img")), cluster.folder().join("programs"));
+    std::fs::write(target.join("disk"), &disk.0).unwrap();
+    let secret = |password: &str| {
+        format!(
+            "apiVersion: v1\nkind: Secret\nmetadata: {{name: chap}}\nstringData: \
+             {{node.session.auth.username: me, node.session.auth.password: {password} sesame}}\n"
+        )
+    };
+    let iscsi = format!(
+        "iscsi: {{targetPortal: 127.0.0.1, iqn: 'iqn.2026-01.com.example:{}', lun: 1, \
+         chapAuthSession: true, secretRef: {{name: chap}}}}",
+        cluster.port()
+    );
+    let local = format!("local: {{path: {}}}", disk.0);
+    kubectl.give(&secret("wrong"));
+    kubectl.give(&claimed("lun", "Filesystem", &disk, "").replace(&local, &iscsi));
+    let folder = "volumeMounts: [{name: v, mountPath: /data}]";
+    kubectl.give(&pod(
+        "writes",
+        "echo kept > /data/file; exec sleep 100000",
+        folder,
+        &volumes("lun", ""),
+    ));
+    let events =
+        kubectl.until(&["get", "events"], |it| it.contains("--login failed: exit status 24"));
+    assert!(!events.contains("sesame") && !cluster.output().contains("sesame"), "{events}");
+    kubectl.ok_with(&["replace", "-f", "-"], &secret("right"));
+    ready(&kubectl, "writes");
+    assert!(kubectl.ok(&["get", "volumeattachments"]).contains("iscsi.kactor.dev"));
+
+    kubectl.give(&pod(
+        "reads",
+        "exec sleep 100000",
+        folder,
+        &format!("volumes: [{{name: v, {iscsi}}}]"),
+    ));
+    ready(&kubectl, "reads");
+    kubectl.until(&["exec", "reads", "--", "cat", "/data/file"], |it| it == "kept\n");
+    cluster.kill();
+    cluster.restart();
+    kubectl.ok(&["delete", "pod", "writes"]);
+    assert!(target.join("session").exists());
+    kubectl.until(&["get", "volumeattachments", "-o", "name"], str::is_empty);
+    kubectl.ok(&["delete", "pod", "reads"]);
+    assert!(!target.join("session").exists() && !target.join("record").exists());
 }

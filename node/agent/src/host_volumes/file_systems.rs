@@ -80,7 +80,8 @@ fn prepare(at: &Path) -> io::Result<bool> {
 async fn mount(env: &Env, wanted: &FileSystem, at: &Path) -> Result<(), String> {
     if let Origin::Local { path, fs_type } = &wanted.origin {
         let mut options = wanted.options.iter().flat_map(|it| it.split(','));
-        make_if_empty(env, path, fs_type, options.any(|it| it == "ro")).await?;
+        make_if_empty(env, path, fs_type, wanted.is_read_only || options.any(|it| it == "ro"))
+            .await?;
     }
     let arguments = wanted.arguments(at);
     let told = arguments.join(" ");
@@ -128,27 +129,38 @@ async fn make_if_empty(
     }
 }
 
-fn status(it: &Ended) -> String {
+pub(super) fn status(it: &Ended) -> String {
     it.code.map_or("ended by a signal".to_owned(), |code| format!("exit status {code}"))
 }
 
-fn said(it: &Ended) -> String {
+pub(super) fn said(it: &Ended) -> String {
     let all = [it.stdout.as_slice(), it.stderr.as_slice()].concat();
     String::from_utf8_lossy(&all).trim().to_owned()
 }
 
-/// Whoever stops waiting for a program ends it, with all that it started.
 async fn run(
     env: &Env,
     program: &str,
     args: Vec<String>,
     within: Duration,
 ) -> Result<Ended, String> {
+    try_run(env, program, args, within).await.map_err(|it| it.to_string())
+}
+
+/// Whoever stops waiting for a program ends it, with all that it started.
+pub(super) async fn try_run(
+    env: &Env,
+    program: &str,
+    args: Vec<String>,
+    within: Duration,
+) -> io::Result<Ended> {
     let command = Command { program: PathBuf::from(program), args, env: Vec::new(), dir: None };
     let ran = env.processes.run(&command, Vec::new(), OUTPUT_BYTES_MAX);
     match select(ran, env.sleep(within)).await {
-        Either::Left((ended, _)) => ended.map_err(|it| it.to_string()),
-        Either::Right(_) => Err(format!("{program} has not ended within {within:?}")),
+        Either::Left((ended, _)) => ended,
+        Either::Right(_) => {
+            Err(io::Error::other(format!("{program} has not ended within {within:?}")))
+        }
     }
 }
 

@@ -15,10 +15,12 @@ use kactor_objects::{meta, quantity, storage_names};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::time::Timestamp;
 use kactor_volumes::driven::{Driven, Persistent, SecretName};
+use kactor_volumes::iscsi::{self, Lun};
 use kactor_volumes::plan::{Source, Volume};
 use serde_json::{Value, json};
 
 use super::{Host, core, fetch, get, read, refusal};
+use crate::claims::is_claimed_to_read;
 use crate::references::{TokenWanted, Wanted, secret_entries};
 use crate::spec::Pod;
 
@@ -42,6 +44,19 @@ pub(super) async fn mount(
 /// For volumes that the pod has: drivers that want it are asked again, and what has grown is used.
 pub(super) async fn renew(host: &Host, pod: &Pod, volumes: &mut [Volume]) -> Result<(), String> {
     each(host, pod, volumes, When::Again).await.map(drop)
+}
+
+/// Makes a disk of an iSCSI target one of this host, once no other node may have it, and says what it is then.
+pub(super) async fn log_in(host: &Host, pod: &Pod, lun: &Lun) -> Result<Source, String> {
+    let uid = &pod.metadata.uid;
+    let secret = secrets(host, pod, lun.secret.as_ref()).await?;
+    // Hollow pods pretend to have it.
+    if let (Some(volume), Some(_)) = (&lun.volume, host.volumes.storage()) {
+        host.volumes.expect_lun(uid, volume).await.map_err(|it| it.why)?;
+        attached(host, iscsi::ATTACHER, volume).await?;
+    }
+    let device = host.volumes.log_in(uid, lun, &secret).await.map_err(|it| it.why)?;
+    Ok(lun.at(&device))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -173,7 +188,7 @@ impl One<'_> {
     /// What is known without asking anybody.
     fn plain(&self, rules: &Rules) -> Mount {
         let (driven, pod) = (self.driven, &self.pod.metadata);
-        let is_read_only = driven.is_read_only || self.is_claimed_to_read();
+        let is_read_only = driven.is_read_only || is_claimed_to_read(self.pod, self.volume);
         let group = self.pod.spec.security_context.fs_group;
         let mut mount = Mount {
             driver: driven.driver.clone(),
@@ -202,11 +217,6 @@ impl One<'_> {
         mount
     }
 
-    fn is_claimed_to_read(&self) -> bool {
-        let volume = self.pod.spec.volumes.iter().find(|it| it["name"] == self.volume);
-        volume.is_some_and(|it| it["persistentVolumeClaim"]["readOnly"] == true)
-    }
-
     /// What the API knows.
     async fn complete(&self, rules: &Rules, mount: &mut Mount) -> Result<(), String> {
         if let Some(persistent) = &self.driven.persistent {
@@ -214,11 +224,14 @@ impl One<'_> {
                 if self.when == When::First {
                     self.storage.expect(mount);
                 }
-                mount.publish_context = self.attached(&persistent.handle).await?;
+                mount.publish_context =
+                    attached(self.host, &self.driven.driver, &persistent.handle).await?;
             }
-            mount.stage_secrets = self.secrets(persistent.stage_secret.as_ref()).await?;
+            mount.stage_secrets =
+                secrets(self.host, self.pod, persistent.stage_secret.as_ref()).await?;
         }
-        mount.publish_secrets = self.secrets(self.driven.publish_secret.as_ref()).await?;
+        mount.publish_secrets =
+            secrets(self.host, self.pod, self.driven.publish_secret.as_ref()).await?;
         if rules.tells_of_pod {
             mount.pod_context = about(self.pod, mount.is_ephemeral);
         }
@@ -232,49 +245,6 @@ impl One<'_> {
             told.insert(key, tokens);
         }
         Ok(())
-    }
-
-    /// Waits until the volume is attached to this node, and stays so; what its attacher says of it.
-    async fn attached(&self, handle: &str) -> Result<Texts, String> {
-        let (driver, node) = (&self.driven.driver, &self.host.config.node_name);
-        let name = storage_names::attachment(driver, handle, node);
-        let volume = storage_names::volume(driver, handle);
-        let until = self.host.env.monotonic() + ATTACH_MAX;
-        loop {
-            // First: what is attached before that may be another attachment by then.
-            let node = ApiTarget { namespace: None, ..core("nodes", "", node) };
-            let node = read(self.host, node).await?.unwrap_or_default();
-            let is_kept = is_kept(&node["status"], &volume);
-            let found = read(self.host, target("volumeattachments", &name)).await?;
-            // One that is deleted is being detached, whatever it still says.
-            let found = found.filter(|it| it["metadata"]["deletionTimestamp"].is_null());
-            let status = found.map(|mut it| it["status"].take()).unwrap_or_default();
-            let is_attached = status["attached"] == true;
-            if is_attached && is_kept {
-                return Ok(texts(&status["attachmentMetadata"]));
-            }
-            if let Some(why) = status["attachError"]["message"].as_str() {
-                return Err(why.to_owned());
-            }
-            if self.host.env.monotonic() >= until {
-                if is_attached {
-                    return Err(format!("volume {volume} not attached according to node status"));
-                }
-                return Err(format!(
-                    "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
-                ));
-            }
-            self.host.env.sleep(ATTACH_LOOK_EVERY).await;
-        }
-    }
-
-    async fn secrets(&self, name: Option<&SecretName>) -> Result<Texts, String> {
-        let Some(SecretName { namespace, name }) = name else { return Ok(Texts::new()) };
-        let namespace = namespace.as_deref().unwrap_or(&self.pod.metadata.namespace);
-        let found = read(self.host, core("secrets", namespace, name)).await?;
-        let found = found.ok_or_else(|| format!("secret {namespace}/{name} not found"))?;
-        let text = |it: Vec<u8>| String::from_utf8_lossy(&it).into_owned();
-        Ok(secret_entries(&found).into_iter().map(|(key, value)| (key, text(value))).collect())
     }
 
     /// Of the pod's account, by audience, as JSON.
@@ -294,7 +264,7 @@ impl One<'_> {
         let claim = get(self.host, self.pod, "persistentvolumeclaims", &persistent.claim).await?;
         let Some(claim) = claim else { return Ok(()) };
         let Some(bytes) = growth(&claim, &persistent.capacity) else { return Ok(()) };
-        let secrets = self.secrets(persistent.expand_secret.as_ref()).await?;
+        let secrets = secrets(self.host, self.pod, persistent.expand_secret.as_ref()).await?;
         let grown = self.storage.expand(mount, bytes, secrets).await;
         if !grown.map_err(|it| chain(&it))? {
             return Ok(());
@@ -302,6 +272,56 @@ impl One<'_> {
         // If somebody else changed the claim, the next look says it again.
         say_grown(self.host, &claim, &persistent.capacity).await.map(drop)
     }
+}
+
+/// Waits until the volume is attached to this node, and stays so; what its attacher says of it.
+async fn attached(host: &Host, driver: &str, handle: &str) -> Result<Texts, String> {
+    let node = &host.config.node_name;
+    let name = storage_names::attachment(driver, handle, node);
+    let volume = storage_names::volume(driver, handle);
+    let until = host.env.monotonic() + ATTACH_MAX;
+    loop {
+        // First: what is attached before that may be another attachment by then.
+        let node = ApiTarget { namespace: None, ..core("nodes", "", node) };
+        let node = read(host, node).await?.unwrap_or_default();
+        let is_kept = is_kept(&node["status"], &volume);
+        let found = read(host, target("volumeattachments", &name)).await?;
+        // One that is deleted is being detached, whatever it still says.
+        let found = found.filter(|it| it["metadata"]["deletionTimestamp"].is_null());
+        // Of an iSCSI disk it only says whose turn it is: the node attaches that by itself.
+        let is_due = found.is_some() && driver == iscsi::ATTACHER;
+        let status = found.map(|mut it| it["status"].take()).unwrap_or_default();
+        let is_attached = status["attached"] == true || is_due;
+        if is_attached && is_kept {
+            return Ok(texts(&status["attachmentMetadata"]));
+        }
+        if let Some(why) = status["attachError"]["message"].as_str() {
+            return Err(why.to_owned());
+        }
+        if host.env.monotonic() >= until {
+            if is_attached {
+                return Err(format!("volume {volume} not attached according to node status"));
+            }
+            if driver == iscsi::ATTACHER {
+                let cure = "`kubectl get volumeattachments` shows which node has it";
+                return Err(format!("volume {handle} is not given to this node: {cure}"));
+            }
+            return Err(format!(
+                "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
+            ));
+        }
+        host.env.sleep(ATTACH_LOOK_EVERY).await;
+    }
+}
+
+async fn secrets(host: &Host, pod: &Pod, name: Option<&SecretName>) -> Result<Texts, String> {
+    let Some(SecretName { namespace, name }) = name else { return Ok(Texts::new()) };
+    let namespace =
+        namespace.as_deref().filter(|it| !it.is_empty()).unwrap_or(&pod.metadata.namespace);
+    let found = read(host, core("secrets", namespace, name)).await?;
+    let found = found.ok_or_else(|| format!("secret {namespace}/{name} not found"))?;
+    let text = |it: Vec<u8>| String::from_utf8_lossy(&it).into_owned();
+    Ok(secret_entries(&found).into_iter().map(|(key, value)| (key, text(value))).collect())
 }
 
 /// Tells a claim how large its volume is by now; `false` if the claim has changed since it was read.

@@ -39,10 +39,14 @@ async fn mount_file_systems(
 ) -> Result<BTreeMap<String, plan::Source>, String> {
     let mut out = BTreeMap::new();
     for volume in volumes {
+        let name = volume.name.clone();
+        let failed = |why| format!("MountVolume.SetUp failed for volume \"{name}\" : {why}");
+        if let plan::Source::Iscsi(lun) = &volume.source {
+            volume.source = storage::log_in(host, pod, lun).await.map_err(failed)?;
+            out.insert(volume.name.clone(), volume.source.clone());
+        }
         let mounted = host.volumes.mount_file_system(&pod.metadata.uid, volume).await;
-        let source = mounted.map_err(|why| {
-            format!("MountVolume.SetUp failed for volume \"{}\" : {why}", volume.name)
-        })?;
+        let source = mounted.map_err(|it| failed(it.why))?;
         if let Some(source) = source {
             volume.source = source.clone();
             out.insert(volume.name.clone(), source);
