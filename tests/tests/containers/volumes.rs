@@ -97,3 +97,43 @@ fn files_follow_their_objects_and_a_host_folder_is_the_hosts() {
     kubectl.ok(&["delete", "pod", "mounted"]);
     assert!(host.join("from-pod").exists(), "a host folder is never emptied");
 }
+
+#[test]
+fn a_folder_says_whether_its_size_is_kept_and_grows_under_its_pod() {
+    let Some(cluster) = cluster() else { return };
+    let Some(kubectl) = newest(&cluster) else { return };
+    let merge = |object, patch| kubectl.ok(&["patch", object, "--type=merge", "-p", patch]);
+    merge("storageclass/local", r#"{"allowVolumeExpansion":true}"#);
+    kubectl.give(
+        "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\nspec: \
+         {accessModes: [ReadWriteOnce], resources: {requests: {storage: 4Mi}}}\n",
+    );
+    let spec = "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], \
+                securityContext: {runAsUser: 7, runAsGroup: 8, supplementalGroups: [9]}";
+    kubectl.give(&pod(
+        "db",
+        "exec sleep 100000",
+        "volumeMounts: [{name: v, mountPath: /data}]",
+        spec,
+    ));
+    ready(&kubectl, "db");
+    let user = kubectl.field("pod/db", ".status.containerStatuses[0].user.linux");
+    assert_eq!(user, r#"{"gid":8,"supplementalGroups":[8,9],"uid":7}"#);
+
+    let write = ["exec", "db", "--", "dd", "if=/dev/zero", "of=/data/file", "bs=1M", "count=6"];
+    let is_kept = !kubectl.run(&write).is_ok();
+    let events = kubectl.ok(&["get", "events"]);
+    assert_eq!(events.contains("SizeNotEnforced"), !is_kept, "{events}");
+    let why = cluster.kactor(&["why", &format!("pvc/{}/data", kubectl.namespace)]).both();
+    assert_eq!(why.contains("does not keep folder"), !is_kept, "{why}");
+
+    merge("pvc/data", r#"{"spec":{"resources":{"requests":{"storage":"8Mi"}}}}"#);
+    let size = ["get", "pvc/data", "-o", "jsonpath={.status.capacity.storage}"];
+    kubectl.until(&size, |it| it == "8Mi");
+    kubectl.ok(&write);
+
+    let astray = format!("nodeName: {}, nodeSelector: {{disk: none}}", cluster.node());
+    kubectl.give(&pod("astray", "exec sleep 100000", "", &astray));
+    reaches(&kubectl, "astray", ".status.reason", |it| it == "NodeAffinity");
+    kubectl.ok(&["delete", "pod", "db", "astray"]);
+}
