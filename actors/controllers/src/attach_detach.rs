@@ -12,7 +12,7 @@ use std::time::Duration;
 use kactor_objects::storage_names;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::persistent_volumes::DrivenBy;
+use kactor_view::persistent_volumes::{DrivenBy, ISCSI_ATTACHER};
 use kactor_view::{Changed, ClusterView, Node, Object, PersistentVolume, Pod, VolumeAttachment};
 use serde_json::{Value, json};
 
@@ -65,7 +65,10 @@ impl Controller for AttachDetach {
         if let Some(node) = node {
             let stay = known.values().filter(|it| {
                 let is_over = over.iter().any(|gone| gone.meta.key == it.meta.key);
-                it.is_attached && !it.meta.is_terminating() && !is_over
+                // Nobody answers for these: the attachment only says whose turn it is.
+                let driven = volume_of(view, it).and_then(|it| it.driven.as_ref());
+                let is_iscsi = driven.is_some_and(|it| it.driver == ISCSI_ATTACHER);
+                (it.is_attached || is_iscsi) && !it.meta.is_terminating() && !is_over
             });
             // The node hears of it before it happens, and mounts nothing that it was not told of.
             say_attached(&mut plan, node, stay.filter_map(|it| unique_name(view, it)).collect());
@@ -337,6 +340,17 @@ pod/p    node=n1 claim=c
         life.settle(&AttachDetach);
         assert!(life.world.body(&attachment).is_none());
         assert!(life.world.body(&node).unwrap()["status"]["volumesAttached"].is_null());
+    }
+
+    #[test]
+    fn an_iscsi_disk_is_given_to_one_node_without_an_attacher() {
+        let cluster = CLUSTER.replace("csi=x.io^h", r#".spec.iscsi={"lun":1}"#);
+        let mut life = Life::new(&format!("{cluster}pod/q node=n2 claim=c"));
+        life.settle(&AttachDetach);
+        let told =
+            |node| life.world.body(&key_of(node)).unwrap()["status"]["volumesAttached"].clone();
+        let given = json!([{"name": "kubernetes.io/csi/iscsi.kactor.dev^v", "devicePath": ""}]);
+        assert_eq!([told("node/n1"), told("node/n2")], [given, Value::Null]);
     }
 
     #[test]

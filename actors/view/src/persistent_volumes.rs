@@ -17,6 +17,9 @@ use crate::table::Projected;
 /// On a volume: the provisioner that made it, and that takes it away.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
+/// Stands for the driver of `iscsi` volumes, which nodes attach by themselves (`kactor-volumes`, `iscsi`).
+pub const ISCSI_ATTACHER: &str = "iscsi.kactor.dev";
+
 /// `spec.claimRef`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
@@ -68,6 +71,11 @@ impl PersistentVolume {
         let capacity = json::find(body, "/spec/capacity");
         let holder = json::find(body, "/spec/claimRef").filter(|it| it.is_object());
         let required = json::find(body, "/spec/nodeAffinity/required");
+        let iscsi = json::find(body, "/spec/iscsi").filter(|it| it.is_object());
+        let iscsi = iscsi.map(|_| DrivenBy {
+            driver: ISCSI_ATTACHER.to_owned(),
+            handle: meta.name().to_owned(),
+        });
         Self {
             meta,
             storage_class: json::text(body, "/spec/storageClassName").to_owned(),
@@ -88,10 +96,12 @@ impl PersistentVolume {
                 _ => Reclaim::Retain,
             },
             phase: json::text(body, "/status/phase").to_owned(),
-            driven: json::opt_text(body, "/spec/csi/driver").map(|driver| DrivenBy {
-                driver: driver.to_owned(),
-                handle: json::text(body, "/spec/csi/volumeHandle").to_owned(),
-            }),
+            driven: json::opt_text(body, "/spec/csi/driver")
+                .map(|driver| DrivenBy {
+                    driver: driver.to_owned(),
+                    handle: json::text(body, "/spec/csi/volumeHandle").to_owned(),
+                })
+                .or(iscsi),
             nodes: required.map(|it| {
                 let terms = json::list(it, "/nodeSelectorTerms");
                 terms.iter().map(|it| NodeTerm::parse(it, 0)).collect()

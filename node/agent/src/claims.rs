@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use kactor_protocol::node::{FOLDER_NODE_LABEL, FOLDER_PROVISIONER};
 use kactor_volumes::plan::{HostPathKind, Source, Volume};
-use kactor_volumes::{driven, file_system};
+use kactor_volumes::{driven, file_system, iscsi};
 use serde_json::Value;
 
+use crate::folder_sizes::Claimed;
 use crate::folders::volume_target;
 use crate::perform::{Host, get, read};
 use crate::spec::Pod;
@@ -35,20 +36,31 @@ pub async fn resolve(
     pod: &Pod,
     volumes: &mut [Volume],
 ) -> Result<BTreeMap<String, Source>, String> {
-    let mut out = BTreeMap::new();
+    Ok(resolve_all(host, pod, volumes).await?.0)
+}
+
+/// As `resolve`, and says which of them are folders of this node.
+pub(crate) async fn resolve_all(
+    host: &Host,
+    pod: &Pod,
+    volumes: &mut [Volume],
+) -> Result<(BTreeMap<String, Source>, Vec<Claimed>), String> {
+    let (mut out, mut folders) = (BTreeMap::new(), Vec::new());
     for volume in volumes {
         let Source::Claim { name } = &volume.source else { continue };
         let is_ephemeral = name.is_none();
         let name = name.clone().unwrap_or_else(|| format!("{}-{}", pod.metadata.name, volume.name));
-        let found = find(host, pod, &name, is_ephemeral).await;
-        let found = found.and_then(|it| source_for(pod, &volume.name, &it, &host.config.node_name));
-        let (namespace, own) = (&pod.metadata.namespace, &volume.name);
-        volume.source = found.map_err(|why| {
-            format!("volume \"{own}\": error processing PVC {namespace}/{name}: {why}")
-        })?;
-        out.insert(volume.name.clone(), volume.source.clone());
+        let (namespace, own) = (&pod.metadata.namespace, volume.name.clone());
+        let failed =
+            |why| format!("volume \"{own}\": error processing PVC {namespace}/{name}: {why}");
+        let (claim, found) = find(host, pod, &name, is_ephemeral).await.map_err(failed)?;
+        volume.source = source_for(pod, &own, &found, &host.config.node_name).map_err(failed)?;
+        out.insert(own.clone(), volume.source.clone());
+        if matches!(volume.source, Source::Folder { .. }) {
+            folders.push(Claimed { own, claim, volume: found });
+        }
     }
-    Ok(out)
+    Ok((out, folders))
 }
 
 /// As `resolve` has found them before.
@@ -60,8 +72,13 @@ pub fn recall(known: &BTreeMap<String, Source>, volumes: &mut [Volume]) {
     }
 }
 
-/// The claim's PersistentVolume.
-async fn find(host: &Host, pod: &Pod, name: &str, is_ephemeral: bool) -> Result<Value, String> {
+/// The claim and its PersistentVolume.
+async fn find(
+    host: &Host,
+    pod: &Pod,
+    name: &str,
+    is_ephemeral: bool,
+) -> Result<(Value, Value), String> {
     let claim = get(host, pod, "persistentvolumeclaims", name).await?;
     let claim = claim.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
     if is_ephemeral && !is_owned(&claim, &pod.metadata.uid) {
@@ -76,13 +93,23 @@ async fn find(host: &Host, pod: &Pod, name: &str, is_ephemeral: bool) -> Result<
     if found["spec"]["claimRef"]["uid"] != claim["metadata"]["uid"] {
         return Err(unbound());
     }
-    Ok(found)
+    Ok((claim, found))
 }
 
 fn source_for(pod: &Pod, own: &str, volume: &Value, node: &str) -> Result<Source, String> {
-    let found = check_use(pod, own, volume).and_then(|()| source(volume, node));
+    let found = check_use(pod, own, volume).and_then(|()| {
+        match iscsi::of_volume(volume, is_claimed_to_read(pod, own))? {
+            Some(lun) => Ok(Source::Iscsi(Box::new(lun))),
+            None => source(volume, node),
+        }
+    });
     let name = volume["metadata"]["name"].as_str().unwrap_or_default();
     found.map_err(|why| format!("persistentvolume \"{name}\": {why}"))
+}
+
+pub(crate) fn is_claimed_to_read(pod: &Pod, own: &str) -> bool {
+    let volume = pod.spec.volumes.iter().find(|it| it["name"] == own);
+    volume.is_some_and(|it| it["persistentVolumeClaim"]["readOnly"] == true)
 }
 
 /// What has a file system is mounted, and what has none is a device.
@@ -121,7 +148,7 @@ fn source(volume: &Value, node: &str) -> Result<Source, String> {
     }
     if is_block(volume) {
         let disk = spec["local"]["path"].as_str().map(str::to_owned);
-        let path = disk.ok_or("this node has volumeMode Block for csi and local volumes")?;
+        let path = disk.ok_or("this node has volumeMode Block for csi, iscsi and local volumes")?;
         return Ok(Source::HostPath { path, kind: HostPathKind::BlockDevice });
     }
     let is_folder = meta["annotations"][PROVISIONED_BY] == FOLDER_PROVISIONER;
@@ -147,7 +174,7 @@ fn source(volume: &Value, node: &str) -> Result<Source, String> {
     let fields = spec.as_object().into_iter().flat_map(|it| it.keys());
     let kind = fields.map(String::as_str).find(|it| !COMMON.contains(it)).unwrap_or("unknown");
     Err(format!(
-        "this node does not mount {kind} volumes; csi, hostPath, local and nfs are mounted"
+        "this node does not mount {kind} volumes; csi, hostPath, iscsi, local and nfs are mounted"
     ))
 }
 
@@ -180,9 +207,9 @@ mod tests {
                 Ok(host_path("/a", HostPathKind::DirectoryOrCreate)),
             ),
             (
-                spec(json!({"accessModes": [], "iscsi": {"iqn": "i", "lun": 0}})),
+                spec(json!({"accessModes": [], "fc": {"lun": 0}})),
                 Err(
-                    "this node does not mount iscsi volumes; csi, hostPath, local and nfs are mounted",
+                    "this node does not mount fc volumes; csi, hostPath, iscsi, local and nfs are mounted",
                 ),
             ),
             (
@@ -191,7 +218,7 @@ mod tests {
             ),
             (
                 spec(json!({"volumeMode": "Block", "hostPath": {"path": "/dev/sdb"}})),
-                Err("this node has volumeMode Block for csi and local volumes"),
+                Err("this node has volumeMode Block for csi, iscsi and local volumes"),
             ),
             (
                 spec(json!({"mountOptions": ["noatime"], "hostPath": {"path": "/disk"}})),

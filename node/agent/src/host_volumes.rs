@@ -1,6 +1,6 @@
 //! A pod's volumes on a real host: `kactor-volumes` behind the agent's port, on the lane that may block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -15,16 +15,20 @@ use kactor_volumes::beneath::Beneath;
 use kactor_volumes::content::Files;
 use kactor_volumes::folder;
 use kactor_volumes::host::{PodVolumes, VolumeError};
+use kactor_volumes::iscsi::Lun;
 use kactor_volumes::ownership::Change;
 use kactor_volumes::plan::{Source, Volume};
+use kactor_volumes::quota::{self, Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
 use kactor_volumes::usage;
 
+use self::iscsi::Initiator;
 use crate::pod_files::HostNames;
 use crate::ports::{VolumeFailure, VolumeHost};
 use crate::spec::Pod;
 
 mod file_systems;
+mod iscsi;
 
 /// The name of the file that a container's process leaves its last words in.
 const LAST_WORDS: &str = "termination-log";
@@ -54,7 +58,9 @@ pub fn unmount_driven(root: &Path) -> io::Result<()> {
 pub struct HostVolumes {
     env: Env,
     root: PathBuf,
+    kubelet_dir: PathBuf,
     storage: Option<Arc<Storage>>,
+    initiator: Option<Initiator>,
     /// Held by whoever looks at a disk and mounts it.
     disks: tokio::sync::Mutex<()>,
 }
@@ -62,7 +68,14 @@ pub struct HostVolumes {
 impl HostVolumes {
     /// `root` is what `/var/lib/kubelet` is on an ordinary host.
     pub fn new(env: Env, root: PathBuf) -> Self {
-        Self { env, root, storage: None, disks: tokio::sync::Mutex::new(()) }
+        Self {
+            env,
+            kubelet_dir: root.clone(),
+            root,
+            storage: None,
+            initiator: None,
+            disks: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// With the storage drivers whose sockets are below `folder`, which is theirs as `/var/lib/kubelet` is on an ordinary host.
@@ -70,7 +83,14 @@ impl HostVolumes {
         // Drivers have other working directories.
         let folder = &std::path::absolute(folder)?;
         let storage = Storage::start(&self.env, folder, &ledger(&self.root), DRIVER_CALL_MAX)?;
-        Ok(Self { storage: Some(storage), ..self })
+        let sessions = self.root.join("iscsi.json");
+        let initiator = Some(Initiator::open(self.env.clone(), sessions, storage.clone())?);
+        Ok(Self { storage: Some(storage), initiator, kubelet_dir: folder.clone(), ..self })
+    }
+
+    fn initiator(&self) -> Result<&Initiator, VolumeFailure> {
+        let none = || VolumeFailure { why: "this node does not mount iscsi volumes".to_owned() };
+        self.initiator.as_ref().ok_or_else(none)
     }
 
     fn pod_folder(&self, uid: &str) -> PathBuf {
@@ -127,6 +147,7 @@ fn used_of(volumes: &PodVolumes, wanted: &[Volume]) -> BTreeMap<String, u64> {
         | Source::Claim { .. }
         | Source::FileSystem(_)
         | Source::Driven(_)
+        | Source::Iscsi(_)
         | Source::Mounted { .. }
         | Source::Image { .. } => false,
     };
@@ -187,6 +208,23 @@ impl VolumeHost for HostVolumes {
         self.mount_one(wanted, at).await
     }
 
+    async fn expect_lun(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeFailure> {
+        self.initiator()?.expect(pod_uid, volume).await.map_err(|why| VolumeFailure { why })
+    }
+
+    async fn log_in(
+        &self,
+        pod_uid: &str,
+        lun: &Lun,
+        secret: &BTreeMap<String, String>,
+    ) -> Result<PathBuf, VolumeFailure> {
+        self.initiator()?.log_in(pod_uid, lun, secret).await.map_err(|why| VolumeFailure { why })
+    }
+
+    fn logged_in(&self) -> BTreeSet<String> {
+        self.initiator.as_ref().map(Initiator::pods).unwrap_or_default()
+    }
+
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeFailure> {
         if let Some(storage) = &self.storage {
             storage.unpublish(pod_uid).await.map_err(|it| failure(&it))?;
@@ -202,7 +240,9 @@ impl VolumeHost for HostVolumes {
                 _ => Ok(()),
             }
         })
-        .await
+        .await?;
+        let Some(initiator) = &self.initiator else { return Ok(()) };
+        initiator.log_out(pod_uid).await.map_err(|why| VolumeFailure { why })
     }
 
     async fn write_file(
@@ -260,12 +300,35 @@ impl VolumeHost for HostVolumes {
         .await
     }
 
+    fn kubelet_dir(&self) -> PathBuf {
+        self.kubelet_dir.clone()
+    }
+
     fn folders(&self) -> PathBuf {
         folder::all(&self.root)
     }
 
     fn storage(&self) -> Option<Arc<Storage>> {
         self.storage.clone()
+    }
+
+    async fn keep_size(
+        &self,
+        volume: &str,
+        bytes: u64,
+    ) -> Result<Option<Result<Fill, Unkept>>, VolumeFailure> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            match folder::one(&root, &volume).and_then(|it| quota::keep(&it, bytes)) {
+                Ok(kept) => Ok(Some(kept)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => {
+                    let why = format!("setting the project quota of volume {volume}: {error}");
+                    Err(VolumeFailure { why })
+                }
+            }
+        })
+        .await
     }
 
     async fn remove_folder(&self, volume: &str) -> Result<(), VolumeFailure> {

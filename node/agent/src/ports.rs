@@ -15,7 +15,9 @@ use kactor_protocol::HostId;
 use kactor_protocol::node::{ApiReply, CallApi, Feed, Follow, Following, Heartbeat};
 use kactor_runtime::watch;
 use kactor_volumes::content::Files;
+use kactor_volumes::iscsi::Lun;
 use kactor_volumes::plan::{Source, Volume};
+use kactor_volumes::quota::{Fill, Unkept};
 use kactor_volumes::sub_path::SubPath;
 use serde_json::Value;
 
@@ -125,6 +127,23 @@ pub trait VolumeHost: Send + Sync {
     ) -> Result<Option<Source>, VolumeFailure> {
         Ok(None)
     }
+    /// Shows a PersistentVolume of an iSCSI target as in use until `unmount`: the control plane must know before the login.
+    async fn expect_lun(&self, _pod_uid: &str, _volume: &str) -> Result<(), VolumeFailure> {
+        Ok(())
+    }
+    /// Makes it a disk of this host until `unmount`, and says where that is. `secret` is what its Secret holds.
+    async fn log_in(
+        &self,
+        _pod_uid: &str,
+        _lun: &Lun,
+        _secret: &BTreeMap<String, String>,
+    ) -> Result<PathBuf, VolumeFailure> {
+        Ok(PathBuf::from("/dev/null"))
+    }
+    /// The uids of pods that have such disks, or are about to.
+    fn logged_in(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeFailure>;
     /// Writes a file of the agent's own (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).
     async fn write_file(
@@ -150,8 +169,20 @@ pub trait VolumeHost: Send + Sync {
     }
     /// The container has started, and has what was held for it.
     async fn let_go(&self, _pod_uid: &str, _container: &str) {}
+    /// Where people and their plugins expect the node's files (`--kubelet-dir`).
+    fn kubelet_dir(&self) -> PathBuf {
+        PathBuf::from("/var/lib/kubelet")
+    }
     /// Where folders are that are PersistentVolumes of this node.
     fn folders(&self) -> PathBuf;
+    /// Holds such a folder to this size, and says how full it is or why that can't be done; `None` while there is no folder.
+    async fn keep_size(
+        &self,
+        _volume: &str,
+        _bytes: u64,
+    ) -> Result<Option<Result<Fill, Unkept>>, VolumeFailure> {
+        Ok(None)
+    }
     /// Removes such a folder with all that is in it. Doing it again does nothing.
     async fn remove_folder(&self, _volume: &str) -> Result<(), VolumeFailure> {
         Ok(())

@@ -105,10 +105,15 @@ impl NodeGraph {
             let text = |field: &str| named.get(field)?.as_str().map(str::to_owned);
             Some((text("namespace")?, text("name")?))
         });
+        let chap = volume.pointer("/spec/iscsi/secretRef").and_then(|named| {
+            let namespace = named["namespace"].as_str().filter(|it| !it.is_empty());
+            let namespace = namespace.map_or_else(|| claim("namespace"), str::to_owned);
+            Some((namespace, named["name"].as_str()?.to_owned()))
+        });
         let known = Volume {
             claim: (claim("namespace"), claim("name")),
             node: node.to_owned(),
-            secrets: secrets.collect(),
+            secrets: secrets.chain(chap).collect(),
         };
         self.volumes.insert(name.to_owned(), known);
     }
@@ -368,6 +373,7 @@ pub(crate) fn named_by(pod: &Value) -> BTreeSet<Named> {
         out.extend(text(volume, "configMap.name").map(Named::ConfigMap));
         out.extend(text(volume, "csi.nodePublishSecretRef.name").map(Named::Secret));
         out.extend(text(volume, "persistentVolumeClaim.claimName").map(Named::Claim));
+        out.extend(text(volume, "iscsi.secretRef.name").map(Named::Secret));
         if volume.get("ephemeral").is_some() {
             let name = |it: &Value, path: &str| text(it, path).unwrap_or_default();
             let claim = format!("{}-{}", name(pod, "metadata.name"), name(volume, "name"));
@@ -488,6 +494,23 @@ mod tests {
         assert!(ask(&graph, "n1", "get", "persistentvolumeclaims", "db-0-scratch"));
         graph.set_volume("folder", None);
         assert!(!ask(&graph, "n1", "patch", "persistentvolumes", "folder"));
+    }
+
+    #[test]
+    fn a_node_reads_the_chap_secrets_of_its_pods_disks() {
+        let mut graph = NodeGraph::default();
+        let pod = json!({"spec": {"nodeName": "n1", "volumes": [
+            {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+            {"name": "own", "iscsi": {"secretRef": {"name": "own"}}},
+        ]}});
+        graph.set("a", "web", Some(&pod));
+        let claim = json!({"namespace": "a", "name": "data"});
+        let volume = json!({"spec": {"claimRef": claim, "iscsi": {"secretRef": {"name": "chap"}}}});
+        graph.set_volume("v", Some(&volume));
+        for name in ["own", "chap"] {
+            assert!(ask(&graph, "n1", "get", "secrets", name), "{name}");
+            assert!(!ask(&graph, "n2", "get", "secrets", name), "{name}");
+        }
     }
 
     #[test]
