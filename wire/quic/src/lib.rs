@@ -5,6 +5,8 @@
 //! arrive in order and at most once; a frame that was refused before it was sent is told apart from one whose fate is
 //! unknown; queues are bounded; a lost host is told once. Who may send what is decided above (`kactor_runtime::remote`):
 //! a certificate says which host speaks, and permits nothing.
+//!
+//! Beside them, [`pipes`] carry the packets of pods, encrypted.
 
 mod connection;
 mod dial;
@@ -15,6 +17,7 @@ mod lane;
 mod links;
 mod lives;
 mod peer;
+pub mod pipes;
 mod refusals;
 mod settings;
 mod turn;
