@@ -1,5 +1,6 @@
 //! How the pods of other nodes are reached from this host: a route where both hosts stand on one link, VXLAN where
-//! routers lie between. IPv6 always takes the tunnel, which runs over IPv4: hosts need no address of that family.
+//! routers lie between. IPv6 always takes the tunnel, which runs over IPv4: hosts need no address of that family. A host that
+//! encrypts has other ways (`encrypted`).
 //!
 //! Pure; `links::remote` makes the kernel so. What a peer's end of the tunnel is called follows from its pod network
 //! alone (`Peer::hop`, `Peer::hardware`), so hosts agree without telling each other. A node that says nothing usable
@@ -11,13 +12,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use crate::cidr::{Cidr, Family, ipv4};
 use crate::view::View;
 
+pub mod encrypted;
+
 /// The outer headers: Ethernet, IPv4, UDP, VXLAN.
 const TUNNEL_OVERHEAD_BYTES: u32 = 50;
 const MTU_DEFAULT: u32 = 1500;
 /// The least that every IPv4 host takes.
 const MTU_MIN: u32 = 576;
 /// A narrower link has no IPv6; the outer packets are cut instead.
-const MTU_IPV6_MIN: u32 = 1280;
+const MTU_IPV6_MIN: u16 = 1280;
 /// Most reasons kept for people.
 const REASONS_MAX: usize = 8;
 
@@ -89,11 +92,11 @@ pub fn tunnel_hardware(hop: Ipv4Addr) -> [u8; 6] {
 
 /// The ways for what is known now.
 pub fn plan(place: &Place<'_>, view: &View) -> Ways {
-    let least = if place.ipv6.is_some() { MTU_IPV6_MIN } else { MTU_MIN };
+    let least = if place.ipv6.is_some() { MTU_IPV6_MIN.into() } else { MTU_MIN };
     let tunnel_mtu = link_mtu(place, view).saturating_sub(TUNNEL_OVERHEAD_BYTES).max(least);
     let (others, left_out) = others(place, view);
     let mut out = Ways { tunnel_mtu, left_out, ..Ways::default() };
-    for Other { host, link, hop, networks } in others {
+    for Other { host, link, hop, networks, .. } in others {
         for cidr in networks {
             match link.filter(|_| cidr.family() == Family::V4) {
                 Some(link) => drop(out.direct.insert(cidr, Direct { via: host, link })),
@@ -116,7 +119,9 @@ impl Ways {
 }
 
 /// A node of another host.
-struct Other {
+struct Other<'a> {
+    name: &'a str,
+    key: Option<&'a str>,
     host: Ipv4Addr,
     /// The link of this host that `host` is on.
     link: Option<u32>,
@@ -126,7 +131,7 @@ struct Other {
 }
 
 /// The nodes that need a way, and some reasons why others get none.
-fn others(place: &Place<'_>, view: &View) -> (Vec<Other>, Vec<String>) {
+fn others<'a>(place: &Place<'_>, view: &'a View) -> (Vec<Other<'a>>, Vec<String>) {
     let (mut out, mut left_out) = (Vec::new(), Vec::new());
     let own = [place.pod_cidr, place.service_cidr].into_iter();
     let mut taken: BTreeSet<Cidr> = own.chain(place.ipv6.into_iter().flatten()).collect();
@@ -158,7 +163,7 @@ fn others(place: &Place<'_>, view: &View) -> (Vec<Other>, Vec<String>) {
                 networks.push(*cidr);
             }
         }
-        out.push(Other { host, link, hop, networks });
+        out.push(Other { name, key: node.key.as_deref(), host, link, hop, networks });
     }
     left_out.truncate(REASONS_MAX);
     (out, left_out)

@@ -1,4 +1,5 @@
-//! The ways to pods elsewhere, in the kernel: routes through neighbours, and one VXLAN device with its far ends.
+//! The ways to pods elsewhere, in the kernel: routes through neighbours, and one VXLAN device with its far ends; or,
+//! where they are encrypted, routes into one TUN device.
 //!
 //! Level-triggered: `hold` looks at what is there and changes what differs, so it mends what a link that went down
 //! took along, and what an earlier run left. Routes through neighbours carry kactor's protocol number and the
@@ -12,10 +13,10 @@ use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, L
 
 use super::far_end::FarEnd;
 use super::route::{Link, Mark, Route, Way, link};
-use super::{LinkError, set};
+use super::{LinkError, set, tun};
 use crate::cidr::{Cidr, Family, ipv4};
 use crate::names::Names;
-use crate::ways::{HostAddress, Ways, tunnel_hardware};
+use crate::ways::{HostAddress, Ways, encrypted, tunnel_hardware};
 
 /// The number by which `ip route` shows that a route is kactor's; free in iproute2's rt_protos.
 const PROTOCOL: u8 = 107;
@@ -92,6 +93,37 @@ pub fn hold(names: &Names, end: &TunnelEnd, ways: &Ways, is_whole: bool) -> Resu
     let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
     refused.extend(hold_routes(&mut route, mark, wanted, is_whole)?);
     refused.into_iter().next().map_or(Ok(()), Err)
+}
+
+/// As `hold` for a host that encrypts; ways in clear go at once. Returns all networks that lead into the device.
+pub fn hold_encrypted(
+    names: &Names,
+    end: &TunnelEnd,
+    ways: &encrypted::Ways,
+    is_whole: bool,
+) -> Result<Vec<Cidr>, LinkError> {
+    let mut route = Route::open()?;
+    let name = &names.encrypted;
+    if route.index(name)?.is_none() {
+        tun::open(name)?;
+    }
+    let device = route.link(name)?.ok_or_else(|| LinkError::NoLink { name: name.clone() })?;
+    raise(&mut route, &device, end, ways.width.into())?;
+    let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
+    let mut networks = ways.networks.clone();
+    if !is_whole {
+        let earlier = route.routes(mark)?.into_iter().filter(|it| it.0 == device.index);
+        networks.extend(earlier.map(|it| it.1.to));
+    }
+    let into = |to: &Cidr| (device.index, Way::new(*to, None, end.gateway_of(to.family())));
+    let refused = hold_routes(&mut route, mark, networks.iter().map(into).collect(), true)?;
+    route.remove(&names.tunnel)?;
+    refused.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)
+}
+
+/// Removes the TUN device, and its routes with it. None is fine.
+pub fn remove_encrypted(names: &Names) -> Result<(), LinkError> {
+    Route::open()?.remove(&names.encrypted)
 }
 
 /// Removes the routes of the instance; those of its links went with them.

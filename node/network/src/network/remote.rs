@@ -1,34 +1,98 @@
 //! Keeps the ways to pods of other nodes in the kernel: after every change, and now and then, because a link that
 //! goes down takes its routes along and nobody tells.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::select;
 use kactor_drivers::error::chain;
+use kactor_quic::pipes::SecretKey;
+use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::watch;
 use sha2::{Digest, Sha256};
 
-use super::{Network, RETRY_MAX, RETRY_MIN};
+use super::telling::Subject;
+use super::{Network, RETRY_MAX, RETRY_MIN, carrier};
+use crate::cidr::Cidr;
 use crate::links::remote::{self, TunnelEnd};
-use crate::ways::{self, Place, Ways};
+use crate::ways::{self, Place, Ways, encrypted};
+use crate::{encryption, nft};
 
 const LOOK_EVERY: Duration = Duration::from_secs(15);
+
+/// What a host that encrypts has.
+pub(super) struct Encryption {
+    /// Of this start alone, and nowhere but here.
+    pub(super) key: SecretKey,
+    cluster: Vec<Cidr>,
+    /// For the carrier.
+    ways: watch::Sender<encrypted::Ways>,
+}
+
+impl Encryption {
+    /// `None` if the switch in this folder is off.
+    pub(super) fn of(env: &Env, folder: &Path) -> io::Result<Option<Self>> {
+        Ok(encryption::read(&*env.disk, folder)?.map(|cluster| {
+            let mut seed = [0; 32];
+            env.entropy.fill(&mut seed);
+            Self { key: SecretKey::new(seed), cluster, ways: watch::Sender::default() }
+        }))
+    }
+}
 
 /// What the kernel was last told.
 #[derive(PartialEq, Eq)]
 struct Held {
-    ways: Ways,
+    ways: Planned,
     is_whole: bool,
 }
 
+#[derive(PartialEq, Eq)]
+enum Planned {
+    Clear(Ways),
+    Encrypted(encrypted::Ways),
+}
+
 impl Network {
+    /// Takes away what an earlier start with encryption left.
+    pub(super) fn open_clear_ways(&self) -> Result<(), String> {
+        if self.encryption.is_none() && !self.started.load(Ordering::SeqCst) {
+            nft::remove(&self.names.encrypted_table).map_err(|it| chain(&it))?;
+            remote::remove_encrypted(&self.names).map_err(|it| chain(&it))?;
+        }
+        Ok(())
+    }
+
+    /// Before the node takes pods: from their first packet on none leaves in clear, and a host that cannot see to it is not ready.
+    pub(super) fn close_clear_ways(&self) -> Result<(), String> {
+        if self.encryption.is_some() && !self.started.load(Ordering::SeqCst) {
+            // Without a ledger no pod is connected.
+            self.hold_ways(None).inspect_err(|_| *self.ledger() = None)?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn keep_ways(self: Arc<Self>) {
+        if let Some(encryption) = &self.encryption {
+            let orders = carrier::Orders {
+                env: self.env.clone(),
+                device: self.names.encrypted.clone(),
+                key: encryption.key.clone(),
+                ways: encryption.ways.subscribe(),
+                telling: self.telling.clone(),
+            };
+            self.env.spawn(Lane::Node, carrier::keep(orders));
+        }
         let mut held: Option<Held> = None;
         let mut retry = RETRY_MIN;
         let mut looked = self.env.monotonic();
         loop {
-            let is_alone = held.as_ref().is_none_or(|it| it.ways.is_empty());
+            let is_alone = held
+                .as_ref()
+                .is_none_or(|it| matches!(&it.ways, Planned::Clear(it) if it.is_empty()));
             if is_alone {
                 self.wake_ways.notified().await;
             } else {
@@ -45,7 +109,8 @@ impl Network {
             let wanted = self.wanted.load(Ordering::SeqCst);
             match self.hold_ways(held.as_ref().filter(|_| !is_due)) {
                 Ok(now) => {
-                    let left_out = &now.ways.left_out;
+                    let (Planned::Clear(Ways { left_out, .. })
+                    | Planned::Encrypted(encrypted::Ways { left_out, .. })) = &now.ways;
                     self.note_ways((!left_out.is_empty()).then(|| left_out.join("; ")));
                     held = Some(now);
                     retry = RETRY_MIN;
@@ -85,12 +150,41 @@ impl Network {
         };
         let now = {
             let view = self.view();
-            Held { ways: ways::plan(&place, &view), is_whole: view.has_all_nodes() }
+            let ways = match &self.encryption {
+                None => Planned::Clear(ways::plan(&place, &view)),
+                Some(it) => Planned::Encrypted(encrypted::plan(&place, &view, &it.cluster)),
+            };
+            Held { ways, is_whole: view.has_all_nodes() }
         };
-        if held != Some(&now) {
-            remote::hold(&self.names, &end, &now.ways, now.is_whole).map_err(|it| chain(&it))?;
+        match &now.ways {
+            _ if held == Some(&now) => {}
+            Planned::Clear(ways) => {
+                remote::hold(&self.names, &end, ways, now.is_whole).map_err(|it| chain(&it))?;
+            }
+            Planned::Encrypted(ways) => self.hold_encrypted(&end, ways, now.is_whole)?,
         }
         Ok(now)
+    }
+
+    /// The carrier first: a node that is gone loses its pipe whatever the kernel says. Routes and rules each close the way out, so
+    /// a refusal of one does not keep the other back.
+    fn hold_encrypted(
+        &self,
+        end: &TunnelEnd,
+        ways: &encrypted::Ways,
+        is_whole: bool,
+    ) -> Result<(), String> {
+        if let Some(encryption) = &self.encryption {
+            encryption.ways.send_replace(ways.clone());
+        }
+        let led = remote::hold_encrypted(&self.names, end, ways, is_whole);
+        let networks =
+            led.as_ref().map_or_else(|_| ways.networks.iter().copied().collect(), Vec::clone);
+        for own in &ways.own {
+            nft::table::encrypted::replace(&self.names, *own, &networks)
+                .map_err(|it| chain(&it))?;
+        }
+        led.map(drop).map_err(|it| chain(&it))
     }
 
     /// All hosts of a cluster have one network of services, and two clusters on one host cannot.
@@ -100,6 +194,8 @@ impl Network {
     }
 
     fn note_ways(&self, problem: Option<String>) {
+        self.telling.note(Subject::Ways, problem.clone().filter(|_| self.encryption.is_some()));
+        self.telling.wake.notify_one(); // Nodes may have other keys.
         let mut noted = self.ways_problem.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if problem.is_some() && *noted != problem {
             let text = problem.as_deref().unwrap_or_default();

@@ -17,11 +17,11 @@ fn view(nodes: &[(&str, &[&str], &[&str])]) -> View {
     view
 }
 
-fn own(address: &str, prefix_len: u8, link: u32, mtu: u32) -> HostAddress {
+pub(super) fn own(address: &str, prefix_len: u8, link: u32, mtu: u32) -> HostAddress {
     HostAddress { link, address: address.parse().unwrap(), prefix_len, mtu }
 }
 
-fn place(host: &[HostAddress]) -> Place<'_> {
+pub(super) fn place(host: &[HostAddress]) -> Place<'_> {
     Place {
         node_name: "a",
         pod_cidr: "10.244.0.0/24".parse().unwrap(),
@@ -31,7 +31,7 @@ fn place(host: &[HostAddress]) -> Place<'_> {
     }
 }
 
-fn dual(host: &[HostAddress]) -> Place<'_> {
+pub(super) fn dual(host: &[HostAddress]) -> Place<'_> {
     let ipv6 = ["fd00:244::/64", "fd00:96::/112"].map(|it| it.parse().unwrap());
     Place { ipv6: Some(ipv6), ..place(host) }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::*;
 
 mod both_families;
+mod encrypted;
 
 /// A host with its network, and one pod that says the host's name on port 8080.
 struct Host {
@@ -212,6 +213,7 @@ fn end(hosts: Vec<Host>) {
             let (links, routes, table) = traces();
             assert_eq!((links, table), (before.0, before.2), "left behind on host {name}");
             assert!(!routes.contains("F40A"), "routes into 10.244 stay on host {name}: {routes}");
+            assert!(!encrypted::has_table(), "the table of encryption stays on host {name}");
             let left = kactor_network::nft::forwarding::handles(&format!("kactor_{INSTANCE}"));
             assert_eq!(left.unwrap(), Some(vec![]), "rules are left on host {name}");
         };

@@ -12,12 +12,13 @@ pub(super) fn with_ipv6(config: &mut NetworkConfig) {
     config.service_cidr6 = Some("fd00:96::/112".to_owned());
 }
 
-/// From each host to the next, in packets of full size; the source is kept.
+/// From each host and its pod to the next one's pod, in packets of full size; the source is kept.
 pub(super) fn ipv6_goes_round(hosts: &[Host]) {
     let at = |host: usize, nth: u8| format!("fd00:244:0:{host}::{nth}").parse().unwrap();
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-        let seen = carries_much_to(&hosts[from].space, &hosts[to].space, at(to, 1));
-        assert_eq!(seen, at(from, 1));
+        for (space, nth) in [(&hosts[from].space, 1), (&hosts[from].pod, 2)] {
+            assert_eq!(carries_much_to(space, &hosts[to].pod, at(to, 2)), at(from, nth));
+        }
     }
 }
 
