@@ -10,6 +10,7 @@ mod joining;
 mod recovery;
 mod scenarios;
 mod slow_wires;
+mod two_hosts;
 mod upgrades;
 mod workers;
 mod workload;
