@@ -38,6 +38,7 @@ use crate::args::Runtime;
 use crate::audit_log::AuditLog;
 use crate::data_dir::DataDir;
 use crate::kept::Kept;
+use crate::pod_encryption::{self, PodEncryption};
 use crate::pod_network::{self, PodNetwork};
 use crate::rejoin::Moved;
 use crate::replica::RunningStore;
@@ -71,6 +72,7 @@ pub struct Plan {
     pub cri_endpoint: Option<String>,
     /// What was asked to connect pods.
     pub network: Option<PodNetwork>,
+    pub pod_encryption: Option<PodEncryption>,
     /// Nodes of this host; more than one only where pods pretend.
     pub n_nodes: u32,
     /// Each an IPv4 network, and behind a comma an IPv6 one if the cluster is dual-stack.
@@ -359,6 +361,7 @@ impl Cluster {
 /// What runs pods here, where there is a node.
 async fn node_parts(env: &Env, plan: &Plan) -> anyhow::Result<Option<NodeParts>> {
     pod_network::choose(env, plan).await?;
+    pod_encryption::choose(env, plan).await?;
     let (node, services) = (&plan.node_name, &plan.service_cidr);
     let folders = node_parts::Folders { own: &plan.dir, drivers: &plan.kubelet_dir };
     Ok(match plan.runtime {

@@ -30,6 +30,7 @@ mod node_parts;
 mod node_start;
 mod notes;
 mod open_files;
+mod pod_encryption;
 mod pod_network;
 mod print;
 mod processors;

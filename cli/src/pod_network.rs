@@ -26,11 +26,11 @@ pub enum PodNetwork {
 }
 
 /// Whether its pods have packets.
-fn has_packets(runtime: Runtime) -> bool {
+pub fn has_packets(runtime: Runtime) -> bool {
     !matches!(runtime, Runtime::Hollow | Runtime::None)
 }
 
-fn folder(dir: &DataDir) -> PathBuf {
+pub fn folder(dir: &DataDir) -> PathBuf {
     dir.root().join("network")
 }
 

@@ -23,6 +23,7 @@ use crate::demo::Demo;
 use crate::join::{self, Invitation, Wishes};
 use crate::kept::Kept;
 use crate::kubeconfig_file::{self, Merged};
+use crate::pod_encryption;
 use crate::pod_network::{self, PodNetwork};
 use crate::scheduler_config;
 use crate::shutdown::end_pods_with_machine;
@@ -176,6 +177,7 @@ fn plan(dir: DataDir, args: &UpArgs, wishes: Wishes, kept: Option<Kept>) -> Plan
         runtime: wishes.runtime,
         cri_endpoint: args.cri_endpoint.clone(),
         network: args.network,
+        pod_encryption: args.pod_encryption,
         n_nodes: args.hollow_nodes,
         pod_cidr,
         service_cidr,
@@ -281,7 +283,9 @@ fn check_networks(
         Runtime::Hollow | Runtime::None => Vec::new(), // Their pods have no packets.
         _ => networks::of_host(&crate::node_parts::instance(dir)),
     };
-    let host_networks = match pod_network::check(dir, args.network, runtime)? {
+    let network = pod_network::check(dir, args.network, runtime)?;
+    pod_encryption::check(dir, args.pod_encryption, network)?;
+    let host_networks = match network {
         PodNetwork::Own => host_networks,
         // Plugins have links of their own in the pods' network.
         PodNetwork::Cni => networks::outside(pods, host_networks),
@@ -373,6 +377,9 @@ async fn serve(env: &Env, plan: &Plan, args: &UpArgs) -> anyhow::Result<Ended> {
     let access = cluster.access.issue()?;
     let merged = kubeconfig(&plan.dir, args, &access)?;
     account.line("kubeconfig", &words_of(&merged));
+    if let Some(text) = pod_encryption::said(env, plan) {
+        account.line("network", &text);
+    }
     if let Some(text) = pod_network::missing(env, plan) {
         account.line("network", text);
     }

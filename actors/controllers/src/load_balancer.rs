@@ -27,9 +27,9 @@ pub const ELSEWHERE: &str = "elsewhere";
 const SYSTEM: &str = "kube-system";
 const LOAD_BALANCER: &str = "LoadBalancer";
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// Of the hosts themselves: SSH, the Kubernetes API, the tunnel of Pods' packets, the kubelet's. A Service there would lock
+/// Of the hosts themselves: SSH, the Kubernetes API, the tunnels of Pods' packets, the kubelet's. A Service there would lock
 /// everybody out.
-const HOST_PORTS: [i64; 4] = [22, 6443, 8472, 10250];
+const HOST_PORTS: [i64; 5] = [22, 6443, 8472, 8473, 10250];
 const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 pub struct LoadBalancers;

@@ -23,6 +23,8 @@ use tokio::sync::Notify;
 
 use crate::feed::{Taker, deliver};
 
+/// The public key of a node that encrypts its pods' packets (`node/network`).
+const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
 /// Nodes that are gone and still remembered, for those who did not hear of it yet.
 const GONE_MAX: usize = 1024;
 /// What changes within it comes together: where many nodes join, each of them hears of the others a few times, not of each.
@@ -294,7 +296,7 @@ fn place_of(node: &[u8]) -> Bytes {
     let (meta, spec) = (&node["metadata"], &node["spec"]);
     let addresses = node["status"]["addresses"].as_array();
     let internal = addresses.into_iter().flatten().filter(|it| it["type"] == "InternalIP");
-    let place = json!({
+    let mut place = json!({
         "metadata": {"name": meta["name"], "uid": meta["uid"]},
         "spec": {
             "podCIDR": spec["podCIDR"].as_str().unwrap_or_default(),
@@ -302,6 +304,9 @@ fn place_of(node: &[u8]) -> Bytes {
         },
         "status": {"addresses": internal.collect::<Vec<_>>()},
     });
+    if let Some(key) = meta["annotations"].get(POD_KEY_ANNOTATION) {
+        place["metadata"]["annotations"] = json!({POD_KEY_ANNOTATION: key});
+    }
     place.to_string().into()
 }
 

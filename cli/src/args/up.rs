@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::access_flags::AccessFlags;
 use crate::care::CareArgs;
+use crate::pod_encryption::PodEncryption;
 use crate::pod_network::PodNetwork;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
@@ -100,6 +101,10 @@ pub struct UpArgs {
     /// What connects pods; it is kept for later starts. All hosts of a cluster take the same. Default: own.
     #[arg(long, value_enum, help_heading = NETWORK)]
     pub network: Option<PodNetwork>,
+    /// Encrypt what pods of different hosts say to each other (8473/udp); it is kept for later starts. All hosts of a cluster take
+    /// the same. Default: off.
+    #[arg(long, value_enum, value_name = "on|off", help_heading = NETWORK)]
+    pub pod_encryption: Option<PodEncryption>,
     /// Where Ingresses and Gateways are served in clear, at --listen's address. Opened with the first of them.
     #[arg(long, value_name = "PORT", default_value = "80", help_heading = NETWORK)]
     pub ingress_http_port: u16,

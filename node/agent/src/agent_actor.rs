@@ -46,6 +46,7 @@ mod orphans;
 mod own_status;
 mod plugged;
 pub(crate) mod residents;
+pub(crate) mod voice;
 
 /// How often a node says that it lives.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);

@@ -251,7 +251,18 @@ pub trait NetworkFeed: Send + Sync {
     fn unenforced(&self) -> Option<watch::Receiver<Option<Unenforced>>> {
         None
     }
+    /// Called once, when the node starts.
+    fn give_voice(&self, _voice: Voice) {}
 }
+
+/// By which the network speaks as its node.
+pub struct Voice {
+    pub control: Arc<dyn ControlPlane>,
+    pub warn: Box<Warn>,
+}
+
+/// Takes a reason and a message for an event of the node, and for whoever asks why.
+pub type Warn = dyn Fn(&str, &str) + Send + Sync;
 
 /// A connection into a pod.
 pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}

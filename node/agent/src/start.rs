@@ -16,8 +16,8 @@ use kactor_runtime::env::{Env, Lane};
 use kactor_runtime::watch;
 use kactor_runtime::{ActorRef, ActorSystem, Child, StartError};
 
-use crate::agent_actor::AgentActor;
 use crate::agent_actor::residents::tell_pod_resources;
+use crate::agent_actor::{AgentActor, voice};
 use crate::hollow::HollowPorts;
 use crate::host_addresses::HostAddresses;
 use crate::node_object::Machine;
@@ -143,6 +143,7 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
         .open_to_tells::<StreamCredit>()
         .open_to_tells::<StreamResize>()
         .open_to_tells::<StreamEnded>();
+    network.give_voice(voice::of(&host, system));
     if let Some(refused) = network.unenforced() {
         system.env().spawn(Lane::Node, unenforced::tell(host.clone(), system.clone(), refused));
     }

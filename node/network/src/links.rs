@@ -25,6 +25,7 @@ mod far_end;
 pub mod ipv6;
 pub mod remote;
 mod route;
+pub mod tun;
 
 /// The pod's end of its link.
 const POD_LINK: &str = "eth0";

@@ -1,7 +1,7 @@
 //! What an instance's things are called on the host, so that several run on one machine and `purge` finds its own.
 //!
 //! Links have 15 bytes for a name, instances more: long names are cut to a digest. Invariant: every link of an
-//! instance is its bridge, its tunnel or begins with its pod prefix, and no other instance's does.
+//! instance is its bridge, a tunnel of its own or begins with its pod prefix, and no other instance's does.
 
 use sha2::{Digest, Sha256};
 
@@ -18,6 +18,9 @@ pub struct Names {
     pub bridge: String,
     /// The device that pods of hosts on other links are reached by.
     pub tunnel: String,
+    /// The device in its place where the host encrypts, and the table that keeps pods' packets off other links then.
+    pub encrypted: String,
+    pub encrypted_table: String,
     /// The metric of the instance's routes, by which they are found again.
     pub route_metric: u32,
     /// What the host's end of every pod's link begins with.
@@ -48,7 +51,18 @@ impl Names {
         let metric = u32::from_str_radix(&digest(instance, 6), 16).expect("six hexadecimal digits");
         let pod_link_prefix = format!("kv{}", digest(instance, 5));
         let (route_metric, policies) = (ROUTE_METRIC_MIN + metric, format!("{table}.policies"));
-        Self { bridge, tunnel, route_metric, pod_link_prefix, table, policies }
+        let (encrypted, encrypted_table) =
+            (tunnel.replacen("kx", "ke", 1), format!("{table}.encrypted"));
+        Self {
+            bridge,
+            tunnel,
+            encrypted,
+            encrypted_table,
+            route_metric,
+            pod_link_prefix,
+            table,
+            policies,
+        }
     }
 
     /// The host's end of a pod's link.
@@ -65,6 +79,7 @@ impl Names {
     pub fn owns_link(&self, name: &str) -> bool {
         name == self.bridge
             || name == self.tunnel
+            || name == self.encrypted
             || (name.len() == LINK_NAME_LEN_MAX && name.starts_with(&self.pod_link_prefix))
     }
 }

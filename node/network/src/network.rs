@@ -18,7 +18,7 @@ use kactor_agent::environment::{LinkedPort, LinkedService};
 use kactor_agent::perform::LinkedServices;
 use kactor_agent::pod_link::PodLink;
 use kactor_agent::ports::{
-    Duplex, HostPort, NetworkFeed, Plumbing, PlumbingError, PodDialer, Unenforced,
+    Duplex, HostPort, NetworkFeed, Plumbing, PlumbingError, PodDialer, Unenforced, Voice,
 };
 use kactor_drivers::error::chain;
 use kactor_plugins::versioned;
@@ -42,14 +42,18 @@ use crate::{netns, nft, whole_file};
 
 use self::balancing::Balancing;
 use self::policies::Closing;
+use self::remote::Encryption;
+use self::telling::Telling;
 
 mod balancing;
+mod carrier;
 mod flows;
 mod kept;
 mod plugged;
 mod policies;
 mod remote;
 mod rules;
+mod telling;
 
 /// The port of nameservers; exported with the address for the `kube-dns` Service.
 pub const DNS_PORT: u16 = 53;
@@ -82,6 +86,8 @@ pub enum NetworkError {
     ServiceCidr { why: String },
     #[error("the cluster's domain {domain}: {why}")]
     Domain { domain: String, why: String },
+    #[error("reading whether pods' packets are encrypted")]
+    Encryption(#[source] std::io::Error),
 }
 
 /// Why an instance's traces could not all be removed.
@@ -100,6 +106,7 @@ pub fn purge(instance: &str) -> Result<(), PurgeError> {
     let links = links::remove_all(&names).map_err(PurgeError::Links);
     nft::remove(&names.table).map_err(PurgeError::Rules)?;
     nft::remove(&names.policies).map_err(PurgeError::Rules)?;
+    nft::remove(&names.encrypted_table).map_err(PurgeError::Rules)?;
     links
 }
 
@@ -130,6 +137,8 @@ pub struct Network {
     wake_ways: Notify,
     ways_written: watch::Sender<u64>,
     ways_problem: Mutex<Option<String>>,
+    encryption: Option<Encryption>,
+    telling: Arc<Telling>,
     closing: Closing,
     balancing: Balancing,
     plugins: Option<Arc<Plugins>>,
@@ -166,6 +175,8 @@ impl Network {
             upstreams: Arc::default(),
         };
         let plugins = config.plugins.clone().map(|it| Arc::new(Plugins::new(env.clone(), it)));
+        let encryption =
+            Encryption::of(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
         Ok(Arc::new_cyclic(|me| Self {
             names: Names::of(&config.instance),
             env,
@@ -186,6 +197,8 @@ impl Network {
             wake_ways: Notify::new(),
             ways_written: watch::Sender::new(0),
             ways_problem: Mutex::new(None),
+            encryption,
+            telling: Arc::default(),
             closing: Closing::default(),
             balancing: Balancing::default(),
             plugins,
@@ -454,6 +467,7 @@ impl NetworkFeed for Network {
             };
             nft::try_out(Family::V6, &self.names.table).map_err(lacks)?;
         }
+        self.open_clear_ways()?;
         if let Some(plugins) = &self.plugins {
             return self.stand_beside(plugins, (cidr, cidr6));
         }
@@ -484,6 +498,7 @@ impl NetworkFeed for Network {
         }
         // Not over leases that were taken in between.
         self.ledger().get_or_insert(ledger);
+        self.close_clear_ways()?;
         self.start();
         self.touch();
         Ok(())
@@ -516,6 +531,12 @@ impl NetworkFeed for Network {
             _ => self.view().complete(feed),
         }
         self.touch();
+    }
+
+    fn give_voice(&self, voice: Voice) {
+        if let Some(me) = self.me.upgrade() {
+            self.env.spawn(Lane::Node, me.keep_telling(voice));
+        }
     }
 
     fn unenforced(&self) -> Option<watch::Receiver<Option<Unenforced>>> {

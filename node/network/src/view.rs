@@ -16,6 +16,7 @@ use self::index::Index;
 pub use self::index::Touched;
 use crate::cidr::{Cidr, Family};
 use crate::dns::forwarders::{self, Forwarders};
+use crate::encryption::KEY_ANNOTATION;
 use crate::ipam::Protocol;
 
 mod index;
@@ -140,6 +141,8 @@ pub struct NodeNetwork {
     pub addresses: Vec<IpAddr>,
     /// Empty if it is in none.
     pub zone: String,
+    /// Its public key, if it encrypts.
+    pub key: Option<String>,
 }
 
 impl View {
@@ -552,6 +555,7 @@ struct NodeObject {
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct NodeMetadata {
+    annotations: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
 }
 
@@ -585,7 +589,8 @@ fn node(object: &Value) -> Result<Option<NodeNetwork>, String> {
     let internal = status.addresses.iter().filter(|it| it.r#type == "InternalIP");
     let addresses = internal.filter_map(|it| it.address.parse().ok()).collect();
     let zone = metadata.labels.remove("topology.kubernetes.io/zone").unwrap_or_default();
-    Ok(Some(NodeNetwork { pod_cidrs, addresses, zone }))
+    let key = metadata.annotations.remove(KEY_ANNOTATION);
+    Ok(Some(NodeNetwork { pod_cidrs, addresses, zone, key }))
 }
 
 #[cfg(test)]

@@ -94,7 +94,13 @@ impl AgentActor {
     }
 }
 
-fn event((kind, reason): (&str, &str), message: &str, node: &str, at: &str, number: u64) -> Value {
+pub(super) fn event(
+    (kind, reason): (&str, &str),
+    message: &str,
+    node: &str,
+    at: &str,
+    number: u64,
+) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Event",
         "metadata": { "namespace": "default", "name": format!("{node}.{number:016x}") },

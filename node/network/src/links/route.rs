@@ -139,7 +139,7 @@ impl Route {
         let all: Result<Vec<_>, _> = families.map(|it| self.addresses_of(it)).collect();
         for (index, address, prefix_len) in all?.concat() {
             let link = name_of(index);
-            if link == names.bridge || link == names.tunnel || link == "lo" {
+            if names.owns_link(&link) || link == "lo" {
                 continue;
             }
             let taken = Cidr::new(address, prefix_len);

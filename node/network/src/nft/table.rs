@@ -23,6 +23,7 @@ use crate::ruleset::planner::Change;
 
 mod balance;
 mod difference;
+pub mod encrypted;
 pub mod policies;
 pub mod senders;
 
