@@ -282,7 +282,7 @@ fn free_address(
         }
         Some(it) if taken.contains(&it) => Err(format!("requested IP {it} is already allocated")),
         Some(it) => Ok(it),
-        None => pool.addresses(family).find(|it| !taken.contains(it)).ok_or_else(|| {
+        None => pool.addresses_of(family).find(|it| !taken.contains(it)).ok_or_else(|| {
             let is_plain = family == Family::Ipv4 && !pool.has(Family::Ipv6);
             let which = if is_plain { String::new() } else { format!("{} ", family.name()) };
             format!("no {which}address is free in the pool {pool}")

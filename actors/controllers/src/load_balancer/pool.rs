@@ -1,7 +1,7 @@
 //! The addresses that a cluster may give to load balancers: `192.0.2.64/28,192.0.2.100-192.0.2.120,2001:db8::100/120`.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
 use crate::node_ipam::{CidrRange, bits, like};
@@ -40,11 +40,19 @@ impl Pool {
     }
 
     pub fn has(&self, family: Family) -> bool {
-        self.addresses(family).next().is_some()
+        self.addresses_of(family).next().is_some()
+    }
+
+    /// Those of IPv4.
+    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
+        self.addresses_of(Family::Ipv4).filter_map(|it| match it {
+            IpAddr::V4(it) => Some(it),
+            IpAddr::V6(_) => None,
+        })
     }
 
     /// Of IPv6 there may be more than anybody can count.
-    pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> + '_ {
+    pub fn addresses_of(&self, family: Family) -> impl Iterator<Item = IpAddr> + '_ {
         let ranges = self.ranges.iter().filter(move |it| Family::of(it.0) == family);
         ranges.flat_map(|(first, last)| (bits(*first)..=bits(*last)).map(|it| like(*first, it)))
     }
@@ -128,7 +136,7 @@ mod tests {
     #[test]
     fn a_pool_knows_its_addresses_and_neighbours() {
         let pool: Pool = "192.0.2.10-192.0.2.11,fd00::/64,198.51.100.0/30".parse().unwrap();
-        assert_eq!(pool.addresses(Family::Ipv4).count(), 4);
+        assert_eq!(pool.addresses().count(), 4);
         assert!(pool.contains([198, 51, 100, 2]) && !pool.contains([192, 0, 2, 12]));
         let network = |text| CidrRange::parse(text).unwrap();
         assert!(pool.overlaps(network("192.0.2.0/24")) && pool.overlaps(network("0.0.0.0/0")));
