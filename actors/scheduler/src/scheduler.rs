@@ -209,6 +209,10 @@ impl Scheduler {
 
     fn pod_changed(&mut self, pod: &Pod, exists: bool, view: &ClusterView) {
         let wants_node = exists && pod.node.is_none() && pod.is_active() && !pod.spec.has_gates;
+        let key = &pod.meta.key;
+        if wants_node && self.queue.get(key).is_none() && self.columns.place_of(key).is_some() {
+            return; // Its binding was answered before the view came to this older change.
+        }
         let profile = self.profile_of(&pod.spec.scheduler_name).filter(|_| wants_node);
         if let Some(profile) = profile {
             let seeker = profile.seeker(pod, view);

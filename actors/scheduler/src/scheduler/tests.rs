@@ -192,6 +192,15 @@ fn a_conflict_that_leaves_no_room_sends_the_pod_back() {
 }
 
 #[test]
+fn a_change_from_before_its_binding_does_not_have_a_pod_tried_again() {
+    let mut play = Play::new("node/a cpu=1\npod/p cpu=1");
+    let step = play.step();
+    play.scheduler.bind_ended(&step.binds[0], BindOutcome::Bound);
+    play.line("pod/p cpu=1 app=changed");
+    assert_eq!(play.step(), Step::default());
+}
+
+#[test]
 fn a_failed_binding_gives_the_room_back() {
     let mut play = Play::new("node/a cpu=1\npod/p cpu=1");
     let step = play.step();
