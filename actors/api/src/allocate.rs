@@ -169,7 +169,7 @@ fn assign_addresses(
         let detail = format!("failed to allocate IP {wanted}: {why}");
         errors.push(FieldError::invalid(Path::new(ADDRESSES), given.clone(), detail));
     }
-    let open = tree::list(new, FAMILIES).iter().skip(given.len());
+    let open = tree::list(new, FAMILIES).iter().take(n_families).skip(given.len());
     for range in open.filter_map(|it| range_of(it.as_str()?)) {
         let address = candidates(api, range).find(|it| free(*it)).ok_or_else(|| {
             Status::internal(&format!(

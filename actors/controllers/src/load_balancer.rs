@@ -27,9 +27,11 @@ pub const ELSEWHERE: &str = "elsewhere";
 const SYSTEM: &str = "kube-system";
 const LOAD_BALANCER: &str = "LoadBalancer";
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// Of the hosts themselves: SSH, the Kubernetes API, the tunnels of Pods' packets, the kubelet's. A Service there would lock
+/// Of the hosts themselves: SSH, the Kubernetes API, the tunnel of Pods' packets, the kubelet's. A Service there would lock
 /// everybody out.
-const HOST_PORTS: [i64; 5] = [22, 6443, 8472, 8473, 10250];
+const HOST_PORTS: [i64; 4] = [22, 6443, 8472, 10250];
+/// That of Pods' encrypted packets. Services may have its number with other protocols.
+const ENCRYPTED_PORT: (&str, i64) = ("UDP", 8473);
 const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 pub struct LoadBalancers;
@@ -240,6 +242,8 @@ fn families(service: &Service) -> Vec<Family> {
     let family = |it: &String| if it == "IPv6" { Family::Ipv6 } else { Family::Ipv4 };
     match service.ip_families.as_slice() {
         [] => vec![Family::Ipv4],
+        // Early releases gave an IPv4 address whatever was asked for.
+        [first, ..] if first == "IPv6" && service.cluster_ip.contains('.') => vec![Family::Ipv4],
         some => some.iter().map(family).collect(),
     }
 }
@@ -318,7 +322,8 @@ fn from_nodes(
     let mut owners: BTreeMap<(Family, &str, i64), &Service> = BTreeMap::new();
     let mut out = Vec::new();
     for service in ours.iter().copied() {
-        if let Some((.., port)) = ports(service).find(|(.., port)| HOST_PORTS.contains(port)) {
+        let is_own = |it: (&str, i64)| HOST_PORTS.contains(&it.1) || it == ENCRYPTED_PORT;
+        if let Some((.., port)) = ports(service).find(|it| is_own((it.1, it.2))) {
             let why = "is the nodes' own; a pool gives the service an address of its own";
             out.push(Err(format!("port {port} {why} (kactor up --load-balancer-pool)")));
             continue;

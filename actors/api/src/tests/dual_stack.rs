@@ -151,3 +151,15 @@ async fn a_service_that_finds_one_family_full_takes_nothing_of_the_other() {
     assert!(full.message.contains("range fd00:96::/124 is full"), "{full}");
     assert_eq!(world.api.store().revision(), before);
 }
+
+#[tokio::test]
+async fn a_service_that_an_early_release_stored_with_ipv6_first_keeps_its_one_address() {
+    let world = World::new().await;
+    let mut old = world.create("services", service("early", json!({}))).await.unwrap();
+    tree::put(&mut old, "spec.ipFamilyPolicy", PREFER);
+    tree::put(&mut old, "spec.ipFamilies", vec!["IPv6", "IPv4"]);
+    let kind = world.api.kind_of(&world.resource("services"), world.deadline()).await.unwrap();
+    let mut new = old.clone();
+    crate::allocate::service(&world.api, &kind, Some(&old), &mut new).unwrap();
+    assert_eq!(new, old);
+}

@@ -222,3 +222,10 @@ fn nodes_lend_the_addresses_of_a_services_families_and_each_family_has_its_ports
     life.settle(&LoadBalancers);
     assert_eq!(places(&life), "a 192.0.2.1+192.0.2.2, b fd00::1, c 192.0.2.1+192.0.2.2+fd00::1");
 }
+
+#[test]
+fn a_service_that_an_early_release_stored_as_ipv6_keeps_the_family_of_its_address() {
+    let service =
+        r#"svc/a .spec.type=LoadBalancer .spec.ipFamilies=["IPv6"] .spec.clusterIP=10.96.0.7"#;
+    assert_eq!(places(&life("192.0.2.65", service)), "a 192.0.2.65 by n1");
+}
