@@ -165,6 +165,7 @@ impl Cluster {
         let joined = plan.kept.as_ref().is_some_and(|it| it.joined);
         let replica = RunningStore::start_among(&system, &plan.dir, joined).await?;
         let store = replica.store().clone();
+        crate::networks::check_stored(&plan.service_cidr, &store)?;
         let records = Records::new(store.clone(), replica.cluster().to_owned());
         let notes = Arc::new(crate::notes::RecorderSink::new(system.clone()));
         let audit = plan.access.audit().map(|it| AuditLog::start(env, &it)).transpose()?;

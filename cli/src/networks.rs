@@ -9,7 +9,10 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, bail};
 use kactor_controllers::node_ipam::CidrRange as Network;
 use kactor_network::names::Names;
+use kactor_protocol::store::Key;
+use kactor_store::Store;
 use nix::sys::socket::SockaddrStorage;
+use serde_json::Value;
 
 const PODS: &str = "--pod-cidr";
 const SERVICES: &str = "--service-cidr";
@@ -111,6 +114,22 @@ pub fn check(pods: &str, services: &str, host: &[HostNetwork]) -> anyhow::Result
             "--service-cidr has an IPv6 network and --pod-cidr has none; pods and services need the same families, as with --pod-cidr {pods},fd00:10:244::/56"
         ),
     }
+}
+
+/// Refuses to start a dual-stack cluster with IPv4 alone, as after a restore into an empty folder without the flags.
+pub fn check_stored(services: &str, store: &Store) -> anyhow::Result<()> {
+    let key = Key::new("networking.k8s.io", "servicecidrs", "", "kubernetes")?;
+    let stored = store.get(&key).and_then(|it| serde_json::from_slice(&it.value.body).ok());
+    let stored: Value = stored.unwrap_or_default();
+    let cidrs = &stored["spec"]["cidrs"];
+    if let (None, Some(first), Some(second)) =
+        (split(services).1, cidrs[0].as_str(), cidrs[1].as_str())
+    {
+        bail!(
+            "this cluster is dual-stack, and its services would lose their IPv6 addresses; start it once with --service-cidr {first},{second} and its --pod-cidr, as `kactor snapshot restore` has printed them"
+        );
+    }
+    Ok(())
 }
 
 fn check_ipv6(flag: &str, network: Network, prefixes: &RangeInclusive<u8>) -> anyhow::Result<()> {

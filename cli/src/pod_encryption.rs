@@ -10,6 +10,7 @@ use kactor_runtime::env::Env;
 
 use crate::compose::Plan;
 use crate::data_dir::DataDir;
+use crate::networks;
 use crate::pod_network::{PodNetwork, folder, has_packets};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -43,6 +44,12 @@ pub async fn choose(env: &Env, plan: &Plan) -> anyhow::Result<()> {
     }
     let read = || plan.pod_cidr.split(',').map(str::parse).collect::<Result<Vec<Cidr>, _>>();
     let networks = is_on(env, &plan.dir, plan.pod_encryption).then(read).transpose()?;
+    if networks.is_some() {
+        // A host that joins learns the networks only now, and would drop all that comes by a link of its own in one of them.
+        let host = networks::of_host(&crate::node_parts::instance(&plan.dir));
+        networks::check(&plan.pod_cidr, &plan.service_cidr, &host)
+            .context("--pod-encryption on would cut this host off from a network of its own")?;
+    }
     let written = encryption::write(&*env.disk, &folder(&plan.dir), networks.as_deref()).await;
     written.context("keeping --pod-encryption")
 }

@@ -74,7 +74,11 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let started = async {
         let kept = match invitation {
             Some(invitation) if worker::is_to_join(&dir, kept.as_ref(), env.wall()) => {
-                Some(let_in(&env, &dir, &invitation, &wishes).await?)
+                let kept = let_in(&env, &dir, &invitation, &wishes).await?;
+                check_networks(args, &dir, wishes.runtime, Some(&kept)).context(
+                    "this host was let in, but the cluster's networks, which cannot be changed, do not fit it",
+                )?;
+                Some(kept)
             }
             _ => kept,
         };

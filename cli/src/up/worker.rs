@@ -55,6 +55,9 @@ pub(super) async fn serve(env: &Env, plan: &Plan, args: &UpArgs) -> anyhow::Resu
     let relayed = format!("https://{}, relayed to control hosts", worker.relay.address());
     account.line("API", &format!("{relayed} ({})", account.since()));
     account.line("kubelet", &format!("https://{}", worker.kubelet.address()));
+    if let Some(text) = crate::pod_encryption::said(env, plan) {
+        account.line("network", &text);
+    }
     if args.kubeconfig.is_some() {
         account.line("kubeconfig", "not written: `kactor kubeconfig` on a control host prints it");
     }
