@@ -4,14 +4,14 @@
 //! (pkg/proxy/healthcheck), which balancers outside of the cluster ask.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use crate::cidr::Family;
+use crate::cidr::{Family, ipv4};
 use crate::view::{ObjectName, View};
 
 /// The load balancers' addresses that the node answers for. Never another node's own: whoever may write a Service may name its
 /// announcer, and a load balancer without a pool has the nodes' addresses.
-pub fn announced(view: &View, node: &str) -> BTreeSet<IpAddr> {
+pub fn announced_addresses(view: &View, node: &str) -> BTreeSet<IpAddr> {
     let own: BTreeSet<IpAddr> =
         view.node_networks().flat_map(|(_, it)| it.addresses.iter().copied()).collect();
     let by_us = view.balancers().filter_map(|(_, it)| it.announced.as_ref());
@@ -21,13 +21,18 @@ pub fn announced(view: &View, node: &str) -> BTreeSet<IpAddr> {
         .collect()
 }
 
+/// Those of `announced_addresses` that are of IPv4.
+pub fn announced(view: &View, node: &str) -> BTreeSet<Ipv4Addr> {
+    announced_addresses(view, node).into_iter().filter_map(ipv4).collect()
+}
+
 /// Who is asked about on which port.
 pub fn health_ports(view: &View) -> BTreeMap<u16, &ObjectName> {
     view.balancers().filter_map(|(name, it)| Some((it.health_port?, name))).collect()
 }
 
 /// The HTTP answer on a health check's port: 200 if the node has ready endpoints of the family that it is asked by, else 503.
-pub fn health(view: &View, node: &str, (family, port): (Family, u16)) -> String {
+pub fn health_of(view: &View, node: &str, (family, port): (Family, u16)) -> String {
     let Some(name) = health_ports(view).remove(&port) else {
         return "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
             .to_owned();
@@ -51,6 +56,11 @@ pub fn health(view: &View, node: &str, (family, port): (Family, u16)) -> String 
          X-Load-Balancing-Endpoint-Weight: {n_ready}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
         body.len()
     )
+}
+
+/// `health_of` a port that is asked by IPv4.
+pub fn health(view: &View, node: &str, port: u16) -> String {
+    health_of(view, node, (Family::V4, port))
 }
 
 #[cfg(test)]
@@ -88,8 +98,11 @@ mod tests {
 
     #[test]
     fn one_node_announces_an_address() {
-        assert_eq!(announced(&view(), "n1"), BTreeSet::from([IpAddr::from([192, 0, 2, 65])]));
-        assert_eq!(announced(&view(), "n2"), BTreeSet::new());
+        assert_eq!(
+            announced_addresses(&view(), "n1"),
+            BTreeSet::from([IpAddr::from([192, 0, 2, 65])])
+        );
+        assert_eq!(announced_addresses(&view(), "n2"), BTreeSet::new());
     }
 
     #[test]
@@ -98,7 +111,7 @@ mod tests {
         let node =
             json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.65"}]}});
         view.change(Feed::Nodes, (String::new(), "n2".to_owned()), Some(&node)).unwrap();
-        assert_eq!(announced(&view, "n1"), BTreeSet::new());
+        assert_eq!(announced_addresses(&view, "n1"), BTreeSet::new());
     }
 
     #[test]
@@ -106,7 +119,7 @@ mod tests {
         for (node, port, status, n_ready) in
             [("n1", 30100, "200 OK", 1), ("n2", 30100, "503 Service Unavailable", 0)]
         {
-            let answer = health(&view(), node, (Family::V4, port));
+            let answer = health_of(&view(), node, (Family::V4, port));
             assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{answer}");
             let (_, body) = answer.split_once("\r\n\r\n").unwrap();
             let body: Value = serde_json::from_str(body).unwrap();
@@ -116,7 +129,7 @@ mod tests {
                        "serviceProxyHealthy": true})
             );
         }
-        assert!(health(&view(), "n1", (Family::V4, 30101)).starts_with("HTTP/1.1 404"));
-        assert!(health(&view(), "n1", (Family::V6, 30100)).starts_with("HTTP/1.1 503"));
+        assert!(health_of(&view(), "n1", (Family::V4, 30101)).starts_with("HTTP/1.1 404"));
+        assert!(health_of(&view(), "n1", (Family::V6, 30100)).starts_with("HTTP/1.1 503"));
     }
 }

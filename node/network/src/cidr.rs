@@ -133,12 +133,22 @@ impl Cidr {
         self.prefix_len
     }
 
-    pub fn network(self) -> IpAddr {
+    pub fn first_address(self) -> IpAddr {
         self.family.address(self.network)
     }
 
-    pub fn mask(self) -> IpAddr {
+    /// `first_address` of an IPv4 network; panics for one of IPv6.
+    pub fn network(self) -> Ipv4Addr {
+        ipv4(self.first_address()).expect("a network of IPv6 is asked by `first_address`")
+    }
+
+    pub fn netmask(self) -> IpAddr {
         self.family.address(self.family.everything().last_index() & !self.last_index())
+    }
+
+    /// `netmask` of an IPv4 network; panics for one of IPv6.
+    pub fn mask(self) -> Ipv4Addr {
+        ipv4(self.netmask()).expect("a network of IPv6 is asked by `netmask`")
     }
 
     /// All bits behind the prefix.
@@ -162,16 +172,21 @@ impl Cidr {
     }
 
     pub fn overlaps(self, other: Cidr) -> bool {
-        self.contains(other.network()) || other.contains(self.network())
+        self.contains(other.first_address()) || other.contains(self.first_address())
     }
 
     /// The `index`th address; `None` behind the end.
-    pub fn nth(self, index: u32) -> Option<IpAddr> {
+    pub fn address_at(self, index: u32) -> Option<IpAddr> {
         let index = u128::from(index);
         (index <= self.last_index()).then(|| self.family.address(self.network + index))
     }
 
-    /// Where an address of this network is in it, if `nth` reaches so far.
+    /// `address_at` of an IPv4 network; `None` for one of IPv6.
+    pub fn nth(self, index: u32) -> Option<Ipv4Addr> {
+        self.address_at(index).and_then(ipv4)
+    }
+
+    /// Where an address of this network is in it, if `address_at` reaches so far.
     pub fn index_of(self, address: impl Into<IpAddr>) -> Option<u32> {
         let address = Some(address.into()).filter(|it| self.contains(*it))?;
         u32::try_from(number(address) - self.network).ok()
@@ -188,7 +203,7 @@ impl FromStr for Cidr {
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.network(), self.prefix_len)
+        write!(f, "{}/{}", self.first_address(), self.prefix_len)
     }
 }
 
@@ -204,8 +219,11 @@ mod tests {
     fn networks_are_read_and_know_their_addresses() {
         let pods: Cidr = "10.244.3.7/24".parse().unwrap();
         assert_eq!(pods.to_string(), "10.244.3.0/24");
-        assert_eq!((pods.nth(1), pods.mask()), (Some(ip("10.244.3.1")), ip("255.255.255.0")));
-        assert_eq!((pods.nth(255).is_some(), pods.nth(256)), (true, None));
+        assert_eq!(
+            (pods.address_at(1), pods.netmask()),
+            (Some(ip("10.244.3.1")), ip("255.255.255.0"))
+        );
+        assert_eq!((pods.address_at(255).is_some(), pods.address_at(256)), (true, None));
         assert_eq!(pods.index_of(Ipv4Addr::new(10, 244, 3, 9)), Some(9));
         assert!(!pods.contains(Ipv4Addr::new(10, 244, 4, 0)));
         let all: Cidr = "0.0.0.0/0".parse().unwrap();
@@ -218,15 +236,15 @@ mod tests {
     fn those_of_ipv6_too_and_no_network_holds_the_other_family() {
         let pods: Cidr = "fd00:10:244:3::7/64".parse().unwrap();
         assert_eq!((pods.to_string().as_str(), pods.family()), ("fd00:10:244:3::/64", Family::V6));
-        assert_eq!(pods.mask(), ip("ffff:ffff:ffff:ffff::"));
-        assert_eq!(pods.nth(258), Some(ip("fd00:10:244:3::102")));
+        assert_eq!(pods.netmask(), ip("ffff:ffff:ffff:ffff::"));
+        assert_eq!(pods.address_at(258), Some(ip("fd00:10:244:3::102")));
         assert_eq!(pods.index_of(ip("fd00:10:244:3::102")), Some(258));
         assert_eq!(pods.index_of(ip("fd00:10:244:3:1::")), None);
         let [all4, all6] = Family::BOTH.map(Family::everything);
         assert_eq!((all6.to_string().as_str(), all6.len()), ("::/0", u64::MAX));
         assert!(all6.overlaps(pods) && !all4.overlaps(all6) && !all6.contains(ip("0.0.0.1")));
         let one = Cidr::single(ip("::1"));
-        assert_eq!((one.len(), one.nth(1), one.prefix_len()), (1, None, 128));
+        assert_eq!((one.len(), one.address_at(1), one.prefix_len()), (1, None, 128));
     }
 
     #[test]

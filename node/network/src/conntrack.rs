@@ -7,7 +7,7 @@
 //! made stale is looked for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::conntrack::entry::Entry;
 use crate::ruleset::{self, Site};
@@ -66,11 +66,16 @@ impl Fronts {
     }
 
     /// True if nobody who serves here answers the entry's client. `own` are the host's addresses without loopback's.
-    pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<IpAddr>) -> bool {
+    pub fn is_stale_on(&self, entry: &Entry, own: &BTreeSet<IpAddr>) -> bool {
         let (address, port) = (entry.sent_to.ip(), entry.sent_to.port());
         let on_all = || self.0.get(&(None, port)).filter(|_| own.contains(&address));
         let serving = self.0.get(&(Some(address), port)).or_else(on_all);
         serving.is_some_and(|it| !it.contains(&entry.answered_by))
+    }
+
+    /// `is_stale_on` a host with these addresses of IPv4.
+    pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<Ipv4Addr>) -> bool {
+        self.is_stale_on(entry, &own.iter().copied().map(IpAddr::V4).collect())
     }
 }
 

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use kactor_plugins::versioned;
 use serde::{Deserialize, Serialize};
 
-use crate::cidr::{Cidr, Family, ipv4};
+use crate::cidr::{Cidr, Family};
 
 /// Shorter prefixes hold more addresses than a node may have pods by orders of magnitude.
 const PREFIX_LEN_MIN: u8 = 16;
@@ -174,7 +174,7 @@ impl Ledger {
             return Err(IpamError::Damaged { why: "two pods have one address".to_owned() });
         }
         out.leases = stored.leases;
-        if cidr.nth(stored.next).and_then(ipv4).is_some_and(|it| out.index(it).is_some()) {
+        if cidr.nth(stored.next).is_some_and(|it| out.index(it).is_some()) {
             out.next = stored.next;
         }
         Ok(out)
@@ -200,7 +200,7 @@ impl Ledger {
 
     /// As `gateway`, in `cidr6`.
     pub fn gateway6(&self) -> Option<IpAddr> {
-        self.cidr6?.nth(1)
+        self.cidr6?.address_at(1)
     }
 
     /// Those that pods have, IPv4 first.
@@ -217,7 +217,7 @@ impl Ledger {
 
     /// The first address: the bridge's, and the pods' way out.
     pub fn gateway(&self) -> Ipv4Addr {
-        self.cidr.nth(1).and_then(ipv4).expect("`new` refuses networks without room for a gateway")
+        self.cidr.nth(1).expect("`new` refuses networks without room for a gateway")
     }
 
     pub fn leases(&self) -> impl Iterator<Item = (&str, &Lease)> {
@@ -238,7 +238,7 @@ impl Ledger {
     }
 
     /// The pod has these addresses, which somebody else gave it, and these ports.
-    pub fn hold(
+    pub fn hold_addresses(
         &mut self,
         uid: &str,
         (address, address6): (Ipv4Addr, Option<IpAddr>),
@@ -248,6 +248,16 @@ impl Ledger {
         self.check_ports(uid, &ports)?;
         self.leases.insert(uid.to_owned(), Lease { address, address6, ports });
         Ok(())
+    }
+
+    /// `hold_addresses` for a pod that has IPv4 alone.
+    pub fn hold(
+        &mut self,
+        uid: &str,
+        address: Ipv4Addr,
+        ports: Vec<MappedPort>,
+    ) -> Result<(), IpamError> {
+        self.hold_addresses(uid, (address, None), ports)
     }
 
     /// `None` if the pod had no address.
@@ -284,11 +294,7 @@ impl Ledger {
         let n_pods = last - FIRST_POD_INDEX + 1;
         for step in 0..n_pods {
             let index = FIRST_POD_INDEX + (self.next - FIRST_POD_INDEX + step) % n_pods;
-            let address = self
-                .cidr
-                .nth(index)
-                .and_then(ipv4)
-                .expect("indexes up to `last` are in the network");
+            let address = self.cidr.nth(index).expect("indexes up to `last` are in the network");
             if !used.contains(&address) {
                 self.next = if index == last { FIRST_POD_INDEX } else { index + 1 };
                 return Ok(address);
@@ -307,7 +313,7 @@ impl Ledger {
 
 /// The IPv6 address of the pod that has this one.
 fn twin(cidr: Cidr, cidr6: Option<Cidr>, address: Ipv4Addr) -> Option<IpAddr> {
-    cidr6?.nth(cidr.index_of(address)?)
+    cidr6?.address_at(cidr.index_of(address)?)
 }
 
 fn clash(one: &MappedPort, other: &MappedPort) -> bool {
@@ -429,9 +435,9 @@ mod tests {
     fn an_address_of_another_network_is_held_with_its_ports() {
         let mut pods = ledger("10.244.0.0/24");
         let address = Ipv4Addr::new(192, 168, 7, 9);
-        pods.hold("a", (address, None), vec![port(8080)]).unwrap();
+        pods.hold("a", address, vec![port(8080)]).unwrap();
         assert_eq!(pods.leases().next().unwrap().1.address, address);
-        assert!(pods.hold("b", (address, None), vec![port(8080)]).is_err(), "the port is taken");
+        assert!(pods.hold("b", address, vec![port(8080)]).is_err(), "the port is taken");
         assert_eq!(pods.release("a").unwrap().ports, [port(8080)]);
     }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo};
 
 use self::route::{Route, Way, link};
-use crate::cidr::{Cidr, Family};
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::names::Names;
 use crate::netns::{self, NetnsError};
 
@@ -134,9 +134,14 @@ pub fn filter_bridges() -> Result<(), LinkError> {
 }
 
 /// Every address of this host in the family but loopback's.
-pub fn own_addresses(family: Family) -> Result<BTreeSet<IpAddr>, LinkError> {
+pub fn own_addresses_in(family: Family) -> Result<BTreeSet<IpAddr>, LinkError> {
     let all = Route::open()?.addresses_of(family)?.into_iter().map(|(_, address, _)| address);
     Ok(all.filter(|it| !it.is_loopback()).collect())
+}
+
+/// `own_addresses_in` IPv4.
+pub fn own_addresses() -> Result<BTreeSet<Ipv4Addr>, LinkError> {
+    Ok(own_addresses_in(Family::V4)?.into_iter().filter_map(ipv4).collect())
 }
 
 /// Whether packets from `127.0.0.1` may leave by the bridge, which host ports on loopback need. Only behind the rules'
@@ -147,7 +152,7 @@ pub fn open_loopback(names: &Names, is_open: bool) -> Result<(), LinkError> {
 }
 
 /// Connects the namespace: afterwards it has each address, a way out through its gateway, and a loopback.
-pub fn connect_pod(
+pub fn connect_pod_with(
     names: &Names,
     pod_uid: &str,
     netns: &Path,
@@ -186,6 +191,16 @@ pub fn connect_pod(
         route.keep_multicast_from(index, &host_end)?;
     }
     netns::inside(netns, || set_up_pod(addresses, &bridge.hardware))?
+}
+
+/// `connect_pod_with` one address of IPv4.
+pub fn connect_pod(
+    names: &Names,
+    pod_uid: &str,
+    netns: &Path,
+    (address, gateway): (Ipv4Addr, Ipv4Addr),
+) -> Result<(), LinkError> {
+    connect_pod_with(names, pod_uid, netns, &[(address.into(), gateway.into())])
 }
 
 fn has_ipv6(addresses: &[(IpAddr, IpAddr)]) -> bool {

@@ -29,7 +29,7 @@ use serde_json::Value;
 use tokio::net::TcpSocket;
 use tokio::sync::Notify;
 
-use crate::cidr::{Cidr, Family, ipv4};
+use crate::cidr::{Cidr, Family};
 use crate::cni::{self, Plugins};
 use crate::dns::zone::{DNS_INDEX, Zone};
 use crate::dns::{self, Nameserver};
@@ -154,7 +154,7 @@ impl Network {
         let service_cidr = read(Family::V4, &config.service_cidr)?;
         let service_cidr6 =
             config.service_cidr6.as_deref().map(|it| read(Family::V6, it)).transpose()?;
-        let dns_address = service_cidr.nth(DNS_INDEX).and_then(ipv4).ok_or_else(|| {
+        let dns_address = service_cidr.nth(DNS_INDEX).ok_or_else(|| {
             wrong(format!("{service_cidr} is too small, at least a prefix of 28 bits is needed"))
         })?;
         let zone = Zone::new(&config.domain, service_cidr)
@@ -402,7 +402,7 @@ impl Plumbing for Network {
         }
         let (names, uid, netns) = (self.names.clone(), pod_uid.to_owned(), netns.to_owned());
         let own = addresses.iter().map(|it| it.0).collect();
-        let work = async move { links::connect_pod(&names, &uid, &netns, &addresses) };
+        let work = async move { links::connect_pod_with(&names, &uid, &netns, &addresses) };
         let connected = self.on_blocking_lane(work).await.map_err(failed)?;
         connected.map_err(|it| failed(chain(&it)))?;
         drop(turn);

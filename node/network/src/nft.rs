@@ -95,7 +95,7 @@ fn names(table: TableId<'_>, request: u16, attribute: u16) -> Result<BTreeSet<St
         let (_, value) = object.iter().find(|it| it.0 == kind)?;
         Some(String::from_utf8_lossy(value).trim_end_matches('\0').to_owned())
     };
-    let all = dump(&message::dump_request(family, request, |it| it.text(1, table)), table)?;
+    let all = dump(&message::dump_request_in(family, request, |it| it.text(1, table)), table)?;
     // Chains come of all tables, whichever is asked for.
     let ours = all.iter().flatten().filter(|it| text(it, 1).as_deref() == Some(table));
     Ok(ours.filter_map(|it| text(it, attribute)).collect())
@@ -178,7 +178,7 @@ pub fn exists<'a>(table: impl Into<TableId<'a>>) -> Result<bool, NftError> {
 /// The kernel's number of the table, if there is one.
 fn number(hooks: Hooks, table: &str) -> Result<Option<Vec<u8>>, NftError> {
     const HANDLE: u16 = 4; // NFTA_TABLE_HANDLE
-    let request = table::get_table(hooks, table);
+    let request = table::get_table_in(hooks, table);
     let socket = open()?;
     send(&socket, &request)?;
     let (answer, _) = socket.recv_from_full().map_err(NftError::Socket)?;

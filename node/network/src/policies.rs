@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_protocol::policies::{self as told, Sheet, Subject};
 use serde_json::Value;
@@ -135,7 +135,7 @@ impl Told {
 }
 
 /// The rules of one family for what was told. `addresses` are those that the node's pods have in it, by uid.
-pub fn plan(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -> Policies {
+pub fn plan_in(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -> Policies {
     let mut out = Policies::default();
     for policy in told.policies() {
         if let Some(rules) = &policy.ingress {
@@ -171,6 +171,12 @@ pub fn plan(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -
         }
     }
     out
+}
+
+/// `plan_in` IPv4.
+pub fn plan(told: &Told, addresses: &BTreeMap<String, Ipv4Addr>) -> Policies {
+    let addresses = addresses.iter().map(|(uid, it)| (uid.clone(), IpAddr::V4(*it)));
+    plan_in(Family::V4, told, &addresses.collect())
 }
 
 impl Policies {

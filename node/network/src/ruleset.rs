@@ -254,7 +254,7 @@ impl Part {
 impl Ruleset {
     /// Without any part.
     fn frame(site: &Site, view: &View) -> Self {
-        let mut pod_cidrs = view.pod_cidrs(site.pod_cidr.family());
+        let mut pod_cidrs = view.pod_cidrs_in(site.pod_cidr.family());
         pod_cidrs.insert(site.pod_cidr);
         Self {
             table: site.table.clone(),

@@ -6,7 +6,7 @@
 //! Reference: kubernetes pkg/proxy/endpointslicecache.go and topology.go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, Feed};
 use serde::Deserialize;
@@ -295,9 +295,14 @@ impl View {
     }
 
     /// The services that have the address, as their own or an endpoint's; some of them more than once.
-    pub fn services_at(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectName, &Service)> {
+    pub fn services_with(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectName, &Service)> {
         let names = self.index.addresses.get(&address).into_iter().flatten();
         names.filter_map(|it| self.services.get_key_value(&**it))
+    }
+
+    /// `services_with` an address of IPv4.
+    pub fn services_at(&self, address: Ipv4Addr) -> impl Iterator<Item = (&ObjectName, &Service)> {
+        self.services_with(address.into())
     }
 
     /// The services that are announced or have a health check.
@@ -320,9 +325,14 @@ impl View {
     }
 
     /// The pod networks of all nodes in one family, without doubles.
-    pub fn pod_cidrs(&self, family: Family) -> BTreeSet<Cidr> {
+    pub fn pod_cidrs_in(&self, family: Family) -> BTreeSet<Cidr> {
         let all = self.nodes.values().flat_map(|it| it.pod_cidrs.iter().copied());
         all.filter(|it| it.family() == family).collect()
+    }
+
+    /// `pod_cidrs_in` IPv4.
+    pub fn pod_cidrs(&self) -> BTreeSet<Cidr> {
+        self.pod_cidrs_in(Family::V4)
     }
 }
 

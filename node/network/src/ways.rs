@@ -136,7 +136,7 @@ fn others<'a>(place: &Place<'_>, view: &'a View) -> (Vec<Other<'a>>, Vec<String>
     let own = [place.pod_cidr, place.service_cidr].into_iter();
     let mut taken: BTreeSet<Cidr> = own.chain(place.ipv6.into_iter().flatten()).collect();
     for (name, node) in view.node_networks() {
-        let first = node.pod_cidrs.first().and_then(|it| ipv4(it.network()));
+        let first = node.pod_cidrs.first().and_then(|it| ipv4(it.first_address()));
         let Some(hop) = first.filter(|_| name != place.node_name) else {
             continue;
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
@@ -29,7 +29,7 @@ pub enum ConntrackError {
 }
 
 /// Deletes the entries that are stale behind these fronts; says how many.
-pub fn clear(
+pub fn clear_in(
     family: Family,
     fronts: &Fronts,
     own: &BTreeSet<IpAddr>,
@@ -46,6 +46,11 @@ pub fn clear(
     Ok(n_cleared)
 }
 
+/// `clear_in` IPv4.
+pub fn clear(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<usize, ConntrackError> {
+    clear_in(Family::V4, fronts, &own.iter().copied().map(IpAddr::V4).collect())
+}
+
 /// The first stale entries of a dump. What the kernel has still to say is dropped with the socket.
 fn find(
     family: Family,
@@ -53,14 +58,14 @@ fn find(
     own: &BTreeSet<IpAddr>,
 ) -> Result<Vec<Entry>, ConntrackError> {
     let socket = open()?;
-    let request = message::single(family, (CONNTRACK, GET), DUMP, |_| {});
+    let request = message::single_in(family, (CONNTRACK, GET), DUMP, |_| {});
     socket.send(&request, 0).map_err(ConntrackError::Socket)?;
     let mut out = Vec::new();
     loop {
         let (answer, _) = socket.recv_from_full().map_err(ConntrackError::Socket)?;
         refusal(&answer, "to list connections", &[])?;
         let entries = message::bodies(&answer, CONNTRACK).filter_map(Entry::read);
-        out.extend(entries.filter(|it| fronts.is_stale(it, own)));
+        out.extend(entries.filter(|it| fronts.is_stale_on(it, own)));
         if out.len() >= FOUND_MAX || message::is_last(&answer) {
             return Ok(out);
         }
@@ -70,7 +75,9 @@ fn find(
 /// The kernel works through the messages before `send` returns, and reports only what went wrong.
 fn delete(entries: &[Entry]) -> Result<(), ConntrackError> {
     let request = |it: &Entry| {
-        message::single(Family::of(it.client.ip()), (CONNTRACK, DELETE), 0, |into| it.write(into))
+        message::single_in(Family::of(it.client.ip()), (CONNTRACK, DELETE), 0, |into| {
+            it.write(into)
+        })
     };
     let requests: Vec<u8> = entries.iter().flat_map(request).collect();
     let socket = open()?;
@@ -169,14 +176,10 @@ mod tests {
             let now = lead_to(new);
             meets(old, b"still there");
             let own = BTreeSet::new();
-            assert_eq!(
-                clear(Family::V4, &now.touched_since(&now), &own).unwrap(),
-                0,
-                "nothing is touched"
-            );
-            assert_eq!(clear(Family::V4, &now.touched_since(&before), &own).unwrap(), 1);
+            assert_eq!(clear(&now.touched_since(&now), &own).unwrap(), 0, "nothing is touched");
+            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 1);
             meets(new, b"moved");
-            assert_eq!(clear(Family::V4, &now.touched_since(&before), &own).unwrap(), 0);
+            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 0);
         });
     }
 }

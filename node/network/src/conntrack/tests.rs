@@ -65,7 +65,7 @@ fn fronts(endpoints: &[&str]) -> Fronts {
 
 /// The entries that go.
 fn stale<'a>(before: &Fronts, now: &Fronts, entries: &[&'a str]) -> Vec<&'a str> {
-    let own = BTreeSet::from([IpAddr::from([192, 0, 2, 1])]);
+    let own = BTreeSet::from([Ipv4Addr::new(192, 0, 2, 1)]);
     let touched = now.touched_since(before);
     entries.iter().copied().filter(|it| touched.is_stale(&entry(it), &own)).collect()
 }

@@ -123,7 +123,7 @@ impl Zone {
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, server)])
             }
             [] | ["svc"] | ["pod"] | ["dns"] => Answer::NoData,
-            ["ns", "dns"] => addresses(name, kind, self.service_cidr.nth(DNS_INDEX)),
+            ["ns", "dns"] => addresses(name, kind, self.service_cidr.address_at(DNS_INDEX)),
             ["dns-version"] if kind == RecordType::TXT => {
                 let text = TXT::new(vec!["1.1.0".to_owned()]);
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(text))])
@@ -259,7 +259,7 @@ impl Zone {
             label.into_iter().chain(tail).collect::<Vec<_>>()
         };
         let mut names: BTreeSet<Vec<String>> = BTreeSet::new();
-        for (at, service) in view.services_at(address) {
+        for (at, service) in view.services_with(address) {
             if service.cluster_ips.contains(&address) {
                 names.insert(under(at, None));
             }

@@ -20,15 +20,17 @@ use nix::sys::socket::{
 use super::LinkError;
 use super::remote::addresses_on_links;
 use super::route::{Route, address_family};
-use crate::cidr::{Cidr, Family};
+use crate::cidr::{Cidr, Family, ipv4};
 use crate::names::Names;
 
 /// A link's index, and an address on it.
-pub type Announced = (u32, IpAddr);
+pub type Held = (u32, IpAddr);
+/// As `Held`, of IPv4.
+pub type Announced = (u32, Ipv4Addr);
 
 /// Makes the host have these addresses and no others of the instance; returns those that it had not. What lies in no network
 /// of the host is left out: neighbours would not ask for it.
-pub fn hold(names: &Names, wanted: &BTreeSet<IpAddr>) -> Result<Vec<Announced>, LinkError> {
+pub fn hold_addresses(names: &Names, wanted: &BTreeSet<IpAddr>) -> Result<Vec<Held>, LinkError> {
     let mut route = Route::open()?;
     let mut host = addresses_on_links(&mut route, names, Family::V4)?;
     host.extend(addresses_on_links(&mut route, names, Family::V6)?);
@@ -50,6 +52,12 @@ pub fn hold(names: &Names, wanted: &BTreeSet<IpAddr>) -> Result<Vec<Announced>, 
     Ok(taken)
 }
 
+/// `hold_addresses` where all are of IPv4.
+pub fn hold(names: &Names, wanted: &BTreeSet<Ipv4Addr>) -> Result<Vec<Announced>, LinkError> {
+    let taken = hold_addresses(names, &wanted.iter().copied().map(IpAddr::V4).collect())?;
+    Ok(taken.into_iter().filter_map(|(link, it)| Some((link, ipv4(it)?))).collect())
+}
+
 /// Removes every address that the instance added.
 pub(super) fn forget(names: &Names, route: &mut Route) -> Result<(), LinkError> {
     for found in route.labelled(names)? {
@@ -59,7 +67,8 @@ pub(super) fn forget(names: &Names, route: &mut Route) -> Result<(), LinkError> 
 }
 
 /// Tells all neighbours on the link that the address is here.
-pub fn tell((link, address): Announced) -> Result<(), LinkError> {
+pub fn tell((link, address): (u32, impl Into<IpAddr>)) -> Result<(), LinkError> {
+    let address: IpAddr = address.into();
     let what = format!("telling the neighbours of address {address}");
     let refused = |source: io::Error| LinkError::Refused { what: what.clone(), source };
     let all = nix::ifaddrs::getifaddrs().map_err(|it| refused(it.into()))?;
@@ -121,7 +130,7 @@ fn label(names: &Names, family: Family) -> AddressAttribute {
     }
 }
 
-fn message(names: &Names, (link, address): Announced) -> AddressMessage {
+fn message(names: &Names, (link, address): Held) -> AddressMessage {
     let family = Family::of(address);
     let mut message = AddressMessage::default();
     message.header.family = address_family(family);
@@ -145,7 +154,7 @@ fn message(names: &Names, (link, address): Announced) -> AddressMessage {
 }
 
 impl Route {
-    fn labelled(&mut self, names: &Names) -> Result<Vec<Announced>, LinkError> {
+    fn labelled(&mut self, names: &Names) -> Result<Vec<Held>, LinkError> {
         let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let answers = self.ask(request, NLM_F_DUMP, "listing addresses".to_owned())?;
         let found = answers.into_iter().filter_map(|it| {
@@ -160,13 +169,13 @@ impl Route {
         Ok(found.collect())
     }
 
-    fn add_labelled(&mut self, names: &Names, it: Announced) -> Result<(), LinkError> {
+    fn add_labelled(&mut self, names: &Names, it: Held) -> Result<(), LinkError> {
         let what = format!("adding address {} of a load balancer", Cidr::single(it.1));
         let message = RouteNetlinkMessage::NewAddress(message(names, it));
         self.ask(message, NLM_F_CREATE | NLM_F_REPLACE, what).map(drop)
     }
 
-    fn remove_labelled(&mut self, names: &Names, it: Announced) -> Result<(), LinkError> {
+    fn remove_labelled(&mut self, names: &Names, it: Held) -> Result<(), LinkError> {
         let what = format!("removing address {} of a load balancer", Cidr::single(it.1));
         match self.ask(RouteNetlinkMessage::DelAddress(message(names, it)), 0, what) {
             // Somebody else took it away in between, or its link.
@@ -208,7 +217,7 @@ mod tests {
                 both(last).into_iter().for_each(|at| route.add_labelled(names, at).unwrap());
                 assert_eq!(route.labelled(names).unwrap(), both(last));
             }
-            assert!(hold(&ours, &BTreeSet::new()).unwrap().is_empty());
+            assert!(hold_addresses(&ours, &BTreeSet::new()).unwrap().is_empty());
             assert_eq!(route.labelled(&ours).unwrap(), []);
             assert_eq!(route.labelled(&theirs).unwrap(), both(66));
             assert!(route.has_address("lo", Ipv4Addr::new(192, 0, 2, 1)).unwrap());

@@ -164,7 +164,7 @@ fn set_up_tunnel(
     end: &TunnelEnd,
     mtu: u32,
 ) -> Result<u32, LinkError> {
-    let hop = ipv4(end.pod_cidr.network()).expect("a node's first network is of IPv4");
+    let hop = ipv4(end.pod_cidr.first_address()).expect("a node's first network is of IPv4");
     let hardware = tunnel_hardware(hop).to_vec();
     let mut found = route.link(&names.tunnel)?;
     if found.as_ref().is_some_and(|it| it.hardware != hardware) {

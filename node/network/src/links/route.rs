@@ -364,7 +364,7 @@ fn route_message(index: u32, way: &Way) -> RouteMessage {
         message.header.flags = RouteFlags::Onlink;
     }
     if way.to.prefix_len() > 0 {
-        message.attributes.push(RouteAttribute::Destination(inet(way.to.network())));
+        message.attributes.push(RouteAttribute::Destination(inet(way.to.first_address())));
     }
     message.attributes.extend(way.via.map(|it| RouteAttribute::Gateway(inet(it))));
     message.attributes.extend(way.source.map(|it| RouteAttribute::PrefSource(inet(it))));

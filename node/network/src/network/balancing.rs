@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::{Network, RETRY_MAX, RETRY_MIN};
 use crate::balancers;
 use crate::cidr::Family;
-use crate::links::announced::{self, Announced};
+use crate::links::announced::{self, Held};
 
 /// A link that goes down takes its addresses along, and nobody tells.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
@@ -44,7 +44,7 @@ impl Balancing {
 impl Network {
     pub(super) async fn keep_announced(self: Arc<Self>) {
         let mut held: Option<BTreeSet<IpAddr>> = None;
-        let mut fresh: Vec<Announced> = Vec::new();
+        let mut fresh: Vec<Held> = Vec::new();
         let mut retry = RETRY_MIN;
         let mut looked = self.env.monotonic();
         loop {
@@ -61,13 +61,13 @@ impl Network {
                 if !view.is_complete() || !view.has_all_nodes() {
                     continue; // What an earlier run announced may still be wanted.
                 }
-                balancers::announced(&view, &self.config.node_name)
+                balancers::announced_addresses(&view, &self.config.node_name)
             };
             if !is_due && held.as_ref() == Some(&wanted) {
                 continue;
             }
             looked = self.env.monotonic();
-            match announced::hold(&self.names, &wanted) {
+            match announced::hold_addresses(&self.names, &wanted) {
                 Ok(taken) => {
                     fresh.retain(|it| wanted.contains(&it.1));
                     for it in fresh.iter().chain(&taken) {
@@ -161,7 +161,7 @@ impl Network {
             }
             request.extend_from_slice(&buffer[..len]);
         }
-        let answer = balancers::health(&self.view(), &self.config.node_name, port);
+        let answer = balancers::health_of(&self.view(), &self.config.node_name, port);
         stream.write_all(answer.as_bytes()).await?;
         stream.shutdown().await
     }
@@ -179,6 +179,6 @@ fn listen((family, port): (Family, u16)) -> std::io::Result<TcpListener> {
         }
     };
     socket.set_reuseaddr(true)?;
-    socket.bind((family.everything().network(), port).into())?;
+    socket.bind((family.everything().first_address(), port).into())?;
     socket.listen(BACKLOG)
 }

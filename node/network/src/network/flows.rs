@@ -42,7 +42,7 @@ impl Flows {
 }
 
 fn clear(family: Family, touched: &Fronts, dns_address: Ipv4Addr) -> Result<usize, String> {
-    let mut own = links::own_addresses(family).map_err(|it| chain(&it))?;
+    let mut own = links::own_addresses_in(family).map_err(|it| chain(&it))?;
     own.remove(&dns_address.into());
-    kernel::clear(family, touched, &own).map_err(|it| chain(&it))
+    kernel::clear_in(family, touched, &own).map_err(|it| chain(&it))
 }

@@ -43,7 +43,7 @@ impl Network {
             }
             for (uid, record) in plugins.connected() {
                 let Some(addresses) = addresses(&record) else { continue };
-                if let Err(error) = ledger.hold(&uid, addresses, record.ports) {
+                if let Err(error) = ledger.hold_addresses(&uid, addresses, record.ports) {
                     tracing::warn!(uid, %error, "a pod's host ports are not served");
                 }
             }
@@ -76,7 +76,10 @@ impl Network {
         let record = added.map_err(failed)?;
         if let Some(addresses) = addresses(&record) {
             // Not known before the node has its pod CIDR; then it is read from the records.
-            let held = self.ledger().as_mut().map(|it| it.hold(pod_uid, addresses, record.ports));
+            let held = self
+                .ledger()
+                .as_mut()
+                .map(|it| it.hold_addresses(pod_uid, addresses, record.ports));
             held.transpose().map_err(|it| failed(it.to_string()))?;
             self.touch();
         }

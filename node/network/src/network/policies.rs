@@ -179,7 +179,7 @@ impl Network {
         let is_left = self.leaves_policies();
         let told = self.closing.told();
         let plan = || {
-            if is_left { Policies::default() } else { policies::plan(family, &told, &addresses) }
+            if is_left { Policies::default() } else { policies::plan_in(family, &told, &addresses) }
         };
         told.is_complete().then(plan)
     }

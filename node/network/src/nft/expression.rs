@@ -196,8 +196,12 @@ impl Rule<'_, '_> {
 
     /// Compares the network of the address in `register`.
     pub fn in_network(&mut self, register: u32, how: Compare, cidr: Cidr) -> &mut Self {
-        self.bits(register, octets(cidr.mask()), octets(cidr.family().everything().network()));
-        self.compare(register, how, &octets(cidr.network()))
+        self.bits(
+            register,
+            octets(cidr.netmask()),
+            octets(cidr.family().everything().first_address()),
+        );
+        self.compare(register, how, &octets(cidr.first_address()))
     }
 
     /// The rule ends here unless the key at `register` is in the set.

@@ -79,7 +79,7 @@ pub fn withdraw<'a>(table: impl Into<TableId<'a>>) -> Result<(), NftError> {
 /// The instance's rules in the chain; `None` if there is no such chain.
 pub fn handles<'a>(table: impl Into<TableId<'a>>) -> Result<Option<Vec<Vec<u8>>>, NftError> {
     let table = table.into();
-    let request = message::dump_request(table.family, GET_RULE, |it| {
+    let request = message::dump_request_in(table.family, GET_RULE, |it| {
         it.text(1, TABLE);
         it.text(2, CHAIN);
     });

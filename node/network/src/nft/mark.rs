@@ -24,7 +24,7 @@ pub fn read<'a>(table: impl Into<TableId<'a>>, chain: &str) -> Result<Mark, NftE
 
 /// The same of a table that may be the bridges'.
 pub fn read_in(hooks: Hooks, table: &str, chain: &str) -> Result<Mark, NftError> {
-    let request = message::dump_request(hooks, GET_RULE, |it| {
+    let request = message::dump_request_in(hooks, GET_RULE, |it| {
         it.text(1, table);
         it.text(2, chain);
     });

@@ -18,11 +18,13 @@ const NESTED: u16 = 1 << 15; // NLA_F_NESTED
 const REQUEST: u16 = 1; // NLM_F_REQUEST
 /// NLM_F_CREATE.
 pub const CREATE: u16 = 0x400;
+/// NFPROTO_IPV4.
+pub const FAMILY_IPV4: u8 = 2;
 
 /// NFPROTO_IPV4 and NFPROTO_IPV6.
 pub fn family_number(family: Family) -> u8 {
     match family {
-        Family::V4 => 2,
+        Family::V4 => FAMILY_IPV4,
         Family::V6 => 10,
     }
 }
@@ -119,25 +121,35 @@ impl Batch {
 }
 
 /// A request outside of any batch.
-pub fn request(
+pub fn request_in(
     hooks: impl Into<Hooks>,
     kind: u16,
     body: impl FnOnce(&mut Attributes<'_>),
 ) -> Vec<u8> {
-    single(hooks, (SUBSYSTEM, kind), 0, body)
+    single_in(hooks, (SUBSYSTEM, kind), 0, body)
+}
+
+/// `request_in` IPv4.
+pub fn request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
+    request_in(Family::V4, kind, body)
 }
 
 /// A request whose answer is everything that fits.
-pub fn dump_request(
+pub fn dump_request_in(
     hooks: impl Into<Hooks>,
     kind: u16,
     body: impl FnOnce(&mut Attributes<'_>),
 ) -> Vec<u8> {
-    single(hooks, (SUBSYSTEM, kind), DUMP, body)
+    single_in(hooks, (SUBSYSTEM, kind), DUMP, body)
+}
+
+/// `dump_request_in` IPv4.
+pub fn dump_request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
+    dump_request_in(Family::V4, kind, body)
 }
 
 /// One message to a subsystem of netfilter.
-pub fn single(
+pub fn single_in(
     hooks: impl Into<Hooks>,
     (subsystem, kind): (u16, u16),
     flags: u16,
@@ -148,6 +160,11 @@ pub fn single(
     let head = Head { kind, flags, sequence: 0, family: hooks.into().0, resource: 0 };
     frame(&mut bytes, &head, body);
     bytes
+}
+
+/// `single_in` IPv4.
+pub fn single(what: (u16, u16), flags: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
+    single_in(Family::V4, what, flags, body)
 }
 
 struct Head {
@@ -301,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_message_has_its_lengths_and_padding_right() {
-        let bytes = request(Family::V4, 1, |it| {
+        let bytes = request(1, |it| {
             it.text(1, "ab");
             it.nested(2, |it| it.number(3, 7));
         });

@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub use self::balance::client_sets;
 pub use self::difference::Standing;
 use super::expression::{Compare, FIRST, Field, Meta, Rule, Verdict, data, verdict_data, word};
-use super::message::{Attributes, Batch, CREATE, Hooks, request};
+use super::message::{Attributes, Batch, CREATE, Hooks, request_in};
 use crate::cidr::{Cidr, Family, octets};
 use crate::ipam::Protocol;
 use crate::ruleset::Ruleset;
@@ -63,8 +63,13 @@ pub fn delete_table(name: &str, batch: &mut Batch) {
     batch.message(DELETE_TABLE, 0, format!("delete table {name}"), |it| it.text(1, name));
 }
 
-pub fn get_table(hooks: Hooks, name: &str) -> Vec<u8> {
-    request(hooks, GET_TABLE, |it| it.text(1, name))
+pub fn get_table_in(hooks: Hooks, name: &str) -> Vec<u8> {
+    request_in(hooks, GET_TABLE, |it| it.text(1, name))
+}
+
+/// `get_table_in` IPv4.
+pub fn get_table(name: &str) -> Vec<u8> {
+    get_table_in(Family::V4.into(), name)
 }
 
 /// Makes a table with the chains that rules hang on, and takes it away again.

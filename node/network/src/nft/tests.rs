@@ -42,7 +42,7 @@ fn scene() -> Scene {
     let link = |instance: &str, gateway: Ipv4Addr, services: &str| {
         let names = Names::of(instance);
         let service_cidr: Cidr = services.parse().unwrap();
-        let dns_address = service_cidr.nth(10).and_then(crate::cidr::ipv4).unwrap();
+        let dns_address = service_cidr.nth(10).unwrap();
         let pod_cidr = Cidr::new(gateway, 24).unwrap();
         let bridge = Bridge { gateway, pod_cidr, service_cidr, dns_address };
         links::set_up_bridge(&names, &bridge).unwrap();
@@ -51,9 +51,9 @@ fn scene() -> Scene {
     let (names, outside) =
         (link("t", GATEWAY, "10.96.0.0/16"), link("outside", HOST, "198.18.0.0/16"));
     let (a, b, client) = (Space::new(), Space::new(), Space::new());
-    links::connect_pod(&names, "a", &a.path, &[(POD_A.into(), GATEWAY.into())]).unwrap();
-    links::connect_pod(&names, "b", &b.path, &[(POD_B.into(), GATEWAY.into())]).unwrap();
-    links::connect_pod(&outside, "client", &client.path, &[(CLIENT.into(), HOST.into())]).unwrap();
+    links::connect_pod(&names, "a", &a.path, (POD_A, GATEWAY)).unwrap();
+    links::connect_pod(&names, "b", &b.path, (POD_B, GATEWAY)).unwrap();
+    links::connect_pod(&outside, "client", &client.path, (CLIENT, HOST)).unwrap();
     a.serve(53, "a");
     b.serve(53, "b");
     Scene { names, a, b, client }

@@ -36,7 +36,7 @@ fn addresses() -> BTreeMap<String, IpAddr> {
 }
 
 fn check(ingress: Value, egress: Value, expected: Expect) {
-    expected.assert_eq(&plan(Family::V4, &sheets(ingress, egress), &addresses()).to_string());
+    expected.assert_eq(&plan_in(Family::V4, &sheets(ingress, egress), &addresses()).to_string());
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn the_rules_of_ipv6_close_the_same_pods_and_know_blocks_of_their_own() {
         own TCP sql: fd00:244::2:5432
         web: {fd00:245::2}
     "#]]
-    .assert_eq(&plan(Family::V6, &told, &addresses).to_string());
+    .assert_eq(&plan_in(Family::V6, &told, &addresses).to_string());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_pod_is_known_once_it_was_named_and_everywhere_if_there_is_no_policy() {
     told.begin();
     assert!(told.closes("uid-db"), "what holds stays until everything was named");
     told.complete();
-    assert!(plan(Family::V4, &told, &addresses()).is_empty());
+    assert!(plan_in(Family::V4, &told, &addresses()).is_empty());
 }
 
 #[test]

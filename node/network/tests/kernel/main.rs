@@ -32,6 +32,7 @@ mod dual_stack;
 mod hosts;
 mod plugins;
 mod policies;
+mod released;
 
 const INSTANCE: &str = "kernel-test";
 
