@@ -29,6 +29,15 @@ type Subjects = BTreeMap<String, Subject>;
 /// How an address begins.
 type Network = [u8; 3];
 
+/// Which of a group's sheets. IPv6 has its own: a node of a release before dual stack skips a whole sheet that has such an address,
+/// and plugins may give them to pods in any cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Part {
+    /// Of the pods' IPv4 addresses.
+    network: Network,
+    is_ipv6: bool,
+}
+
 /// Of the whole cluster. A clone shares what it is made of.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Picture {
@@ -124,10 +133,13 @@ fn address(pod: &Pod) -> Option<Ipv4Addr> {
     pod.ips.iter().find_map(|it| it.parse().ok())
 }
 
-/// Each of the pod's addresses, behind that of IPv4: all stand in the sheet of that one.
-fn addresses(pod: &Pod) -> impl Iterator<Item = (Ipv4Addr, IpAddr)> {
-    let first = address(pod);
-    pod.ips.iter().filter_map(move |it| first.zip(it.parse().ok()))
+/// Each of the pod's addresses, behind the sheet that it stands in.
+fn addresses(pod: &Pod) -> impl Iterator<Item = (Part, IpAddr)> {
+    let network = network_of(pod);
+    pod.ips.iter().filter_map(move |it| {
+        let address: IpAddr = it.parse().ok()?;
+        Some((Part { network: network?, is_ipv6: address.is_ipv6() }, address))
+    })
 }
 
 fn named_ports(pod: &Pod) -> Vec<NamedPort> {
@@ -178,7 +190,7 @@ fn sheets_of(name: &str, group: &Group, pods: Vec<&Arc<Pod>>, view: &ClusterView
                 let ports = ports.filter(|it| it.name == *wanted && it.protocol == *protocol);
                 for port in ports {
                     found.extend(
-                        addresses(pod).map(|(first, it)| (first, SocketAddr::new(it, port.port))),
+                        addresses(pod).map(|(part, it)| (part, SocketAddr::new(it, port.port))),
                     );
                 }
             }
@@ -191,24 +203,25 @@ fn sheets_of(name: &str, group: &Group, pods: Vec<&Arc<Pod>>, view: &ClusterView
     }
 }
 
-/// One sheet for all whose addresses begin alike, which are those of one node.
+/// One sheet of each family for all whose addresses begin alike, which are those of one node.
 fn by_network<T: Ord>(
     group: &str,
-    all: impl IntoIterator<Item = (Ipv4Addr, T)>,
+    all: impl IntoIterator<Item = (Part, T)>,
     sheet: impl Fn(String, BTreeSet<T>) -> Sheet,
 ) -> Sheets {
-    let mut networks: BTreeMap<Network, BTreeSet<T>> = BTreeMap::new();
-    for (address, it) in all {
-        networks.entry(network(address)).or_default().insert(it);
+    let mut parts: BTreeMap<Part, BTreeSet<T>> = BTreeMap::new();
+    for (part, it) in all {
+        parts.entry(part).or_default().insert(it);
     }
-    let named = networks
+    let named = parts
         .into_iter()
-        .map(|(network, all)| (sheet_name(group, network), encoded(&sheet(group.to_owned(), all))));
+        .map(|(part, all)| (sheet_name(group, part), encoded(&sheet(group.to_owned(), all))));
     named.collect()
 }
 
-fn sheet_name(group: &str, [a, b, c]: Network) -> String {
-    format!("group {group} {a}.{b}.{c}")
+fn sheet_name(group: &str, Part { network: [a, b, c], is_ipv6 }: Part) -> String {
+    let family = if is_ipv6 { " IPv6" } else { "" };
+    format!("group {group} {a}.{b}.{c}{family}")
 }
 
 fn within<'a>(namespaces: &'a Namespaces, view: &'a ClusterView) -> Vec<&'a str> {

@@ -12,8 +12,8 @@ use kactor_view::pods::Pod;
 use kactor_view::{Changed, ClusterView, Object};
 
 use super::{
-    Known, Members, Network, Picture, Subjects, candidates, encoded, is_on_pod_network, matters,
-    named_ports, network_of, sheet_name, sheets_of,
+    Known, Members, Network, Part, Picture, Subjects, candidates, encoded, is_on_pod_network,
+    matters, named_ports, network_of, sheet_name, sheets_of,
 };
 
 /// The picture, and which pods are where. Both are empty while the cluster has no policy.
@@ -146,16 +146,19 @@ impl Roster {
         let pods = keys.filter_map(|it| view.pods().get(it));
         let pods: Vec<&Arc<Pod>> = pods.filter(|it| network_of(it) == Some(network)).collect();
         for (name, members) in &mut self.picture.groups {
-            let title = sheet_name(name, network);
-            let sheet = sheets_of(name, &members.of, pods.clone(), view).remove(&title);
-            if members.sheets.get(&title) == sheet.as_ref() {
-                continue;
+            let mut now = sheets_of(name, &members.of, pods.clone(), view);
+            for is_ipv6 in [false, true] {
+                let title = sheet_name(name, Part { network, is_ipv6 });
+                let sheet = now.remove(&title);
+                if members.sheets.get(&title) == sheet.as_ref() {
+                    continue;
+                }
+                let sheets = &mut Arc::make_mut(members).sheets;
+                match sheet {
+                    Some(sheet) => sheets.insert(title, sheet),
+                    None => sheets.remove(&title),
+                };
             }
-            let sheets = &mut Arc::make_mut(members).sheets;
-            match sheet {
-                Some(sheet) => sheets.insert(title, sheet),
-                None => sheets.remove(&title),
-            };
         }
     }
 

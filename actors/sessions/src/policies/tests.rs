@@ -71,7 +71,7 @@ fn a_port_by_name_is_told_as_every_pod_has_it() {
 }
 
 #[test]
-fn a_pod_of_both_families_is_told_with_both() {
+fn a_pod_of_both_families_is_told_with_both_in_sheets_of_one_family() {
     let pod =
         r#"pod/web node=n2 port=http:80 .status.podIPs=[{"ip":"10.244.1.2"},{"ip":"fd00::2"}]"#;
     let rules =
@@ -81,8 +81,9 @@ fn a_pod_of_both_families_is_told_with_both() {
     ));
     let sheets = Roster::of(world.view()).picture().sheets_for("n2");
     let all: String = sheets.values().map(|it| String::from_utf8_lossy(it)).collect();
-    assert!(all.contains(r#"["10.244.1.2","fd00::2"]"#), "{all}");
-    assert!(all.contains(r#"["10.244.1.2:80","[fd00::2]:80"]"#), "{all}");
+    for alone in ["10.244.1.2", "fd00::2", "10.244.1.2:80", "[fd00::2]:80"] {
+        assert!(all.contains(&format!(r#"["{alone}"]"#)), "{alone}: {all}");
+    }
 }
 
 #[test]
@@ -104,6 +105,8 @@ fn a_picture_that_follows_changes_is_what_a_look_at_everything_gives() {
         format!("netpol/web {}", of(web, &format!(r#""podSelector":{web}"#))),
         format!("netpol/all {}", of("{}", team)),
         "pod/more app=web node=n3".to_owned(),
+        r#"pod/more app=web node=n3 .status.podIPs=[{"ip":"10.244.2.4"},{"ip":"fd00::4"}]"#
+            .to_owned(),
         "pod/more app=web node=n3 ip=10.244.2.4".to_owned(),
         "pod/shop/cart app=web ip=10.244.2.5 node=n3 port=http:80".to_owned(),
         "pod/more app=db node=n3 ip=10.244.2.4".to_owned(),
