@@ -11,6 +11,7 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
 use self::message::Hooks;
 use self::table::senders::Senders;
+use self::table::tunnel::Guard;
 use crate::cidr::Family;
 use crate::policies::Policies;
 use crate::ruleset::Ruleset;
@@ -128,9 +129,17 @@ pub fn replace_policies<'a>(
     table: impl Into<TableId<'a>>,
     policies: &Policies,
 ) -> Result<(), NftError> {
-    let TableId { family, name: table } = table.into();
+    replace_policies_with(table.into(), policies, None)
+}
+
+/// The same, and keeps pods from the tunnel's port.
+pub(crate) fn replace_policies_with(
+    TableId { family, name: table }: TableId<'_>,
+    policies: &Policies,
+    guard: Option<&Guard>,
+) -> Result<(), NftError> {
     let mut batch = message::Batch::of(family);
-    table::policies::write(table, policies, &mut batch);
+    table::policies::write_with(table, policies, guard, &mut batch);
     commit(batch, table)
 }
 

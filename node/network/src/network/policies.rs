@@ -21,6 +21,7 @@ use crate::cidr::Family;
 use crate::ipam::Lease;
 use crate::nft::message::Hooks;
 use crate::nft::table::senders::Senders;
+use crate::nft::table::tunnel::Guard;
 use crate::nft::{self, TableId};
 use crate::policies::{self, Policies, Told};
 
@@ -93,7 +94,7 @@ impl Closing {
 
 impl Network {
     pub(super) async fn keep_policies(self: Arc<Self>) {
-        let mut last: BTreeMap<Family, Policies> = BTreeMap::new();
+        let mut last: BTreeMap<Family, (Policies, Option<Guard>)> = BTreeMap::new();
         let mut guarded = Guarded::default();
         let mut retry = RETRY_MIN;
         let mut kept = Kept::new(&self.names.policies, "ingress");
@@ -106,12 +107,12 @@ impl Network {
             self.hold_senders(&mut guarded, &mut kept);
             let mut refusal = None;
             for &family in self.families() {
-                let rules = self.plan_policies(family);
+                let rules = self.plan_policies(family).map(|it| (it, self.plan_guard(family)));
                 let Some(rules) = rules.filter(|it| last.get(&family) != Some(it)) else {
                     continue;
                 };
-                match nft::replace_policies(TableId { family, name: &self.names.policies }, &rules)
-                {
+                let table = TableId { family, name: &self.names.policies };
+                match nft::replace_policies_with(table, &rules.0, rules.1.as_ref()) {
                     Ok(()) => {
                         kept.written(&self.env, family);
                         last.insert(family, rules);
@@ -162,6 +163,16 @@ impl Network {
             Family::BOTH.into_iter().filter_map(|family| it.address_of(family)).collect()
         };
         Some(leases.map(|(uid, it)| (self.names.pod_link(uid), own(it))).collect())
+    }
+
+    /// Through the tunnel's port a pod could send under any address.
+    fn plan_guard(&self, family: Family) -> Option<Guard> {
+        if family != Family::V4 || !self.guards_senders() {
+            return None;
+        }
+        let own = self.ledger().as_ref()?.cidr();
+        let networks = self.view().pod_cidrs_in(family);
+        Some(Guard { bridge: self.names.bridge.clone(), own, networks })
     }
 
     /// Without policies a pod may route for others, as ever; plugins' links are not ours.

@@ -26,6 +26,7 @@ mod difference;
 pub mod encrypted;
 pub mod policies;
 pub mod senders;
+pub(crate) mod tunnel;
 
 const NEW_TABLE: u16 = 0;
 const GET_TABLE: u16 = 1;
@@ -111,7 +112,7 @@ struct Table<'a> {
     n_sets: u32,
 }
 
-/// Where a chain is called from: its type, the hook's number (prerouting 0, forward 2, output 3, postrouting 4), priority.
+/// Where a chain is called from: its type, the hook's number (prerouting 0, input 1, forward 2, output 3, postrouting 4), priority.
 type Hook = (&'static str, u32, i32);
 
 /// What a set has for a key.

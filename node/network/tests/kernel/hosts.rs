@@ -398,3 +398,46 @@ fn a_restart_keeps_the_ways_until_all_nodes_are_known_again() {
     hosts.push(a);
     end(hosts);
 }
+
+#[test]
+fn while_there_are_policies_pods_reach_the_tunnels_port_of_pods_alone() {
+    if !is_root() {
+        return;
+    }
+    let router = router();
+    let hosts = three(&router);
+    // These two need no tunnel, so a socket can stand in for it.
+    tell(&hosts[..2], &NODES[..2]);
+    let open = |space: &Pod, port: u16| {
+        let socket = netns::inside(&space.netns, || UdpSocket::bind(("0.0.0.0", port)).unwrap());
+        let socket = socket.unwrap();
+        socket.set_nonblocking(true).unwrap();
+        socket
+    };
+    let (a, b) = (&hosts[0], &hosts[1]);
+    let ears = [&a.space, &b.space, &b.pod].map(|it| open(it, 8472));
+    let send = |to: &str| open(&a.pod, 0).send_to(b"?", (to, 8472)).unwrap();
+    let has_heard = |nth: usize| ears[nth].recv(&mut [0; 8]).is_ok();
+    let of_hosts = [("10.244.0.1", 0), ("192.0.2.1", 0), ("10.244.1.1", 1), ("192.0.2.2", 1)];
+    for (to, nth) in of_hosts {
+        send(to);
+        until(to, || has_heard(nth));
+    }
+    // It is for no pod of these hosts.
+    let policy = json!({"ingress": [], "egress": null});
+    for host in [a, b] {
+        in_space(host, || {
+            crate::policies::tell(&host.machine, &host.network, Some(policy.clone()))
+        });
+    }
+    for (to, nth) in of_hosts {
+        send(to);
+        send(&b.pod_address.to_string());
+        until("a pod hears on that port", || has_heard(2));
+        assert!(!has_heard(nth), "{to}");
+    }
+    drop(ears);
+    tell(&hosts, &NODES);
+    everybody_reaches_everybody(&hosts);
+    end(hosts);
+}

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::tunnel::Guard;
 use super::{
     Batch, Compare, Data, FIRST, Field, Meta, Rule, Shape, TYPE_VERDICT, Table, Verdict,
     create_table, delete_table, joined, socket_key, twice,
@@ -29,9 +30,19 @@ const THEMSELVES: &str = "themselves";
 
 /// Replaces the table; where no pod is closed there is none.
 pub fn write(name: &str, policies: &Policies, batch: &mut Batch) {
+    write_with(name, policies, None, batch);
+}
+
+/// With a guard there is a table in any case: the closed pods may be another node's.
+pub(crate) fn write_with(
+    name: &str,
+    policies: &Policies,
+    guard: Option<&Guard>,
+    batch: &mut Batch,
+) {
     create_table(name, batch);
     delete_table(name, batch);
-    if policies.is_empty() {
+    if policies.is_empty() && guard.is_none() {
         return;
     }
     create_table(name, batch);
@@ -47,6 +58,9 @@ pub fn write(name: &str, policies: &Policies, batch: &mut Batch) {
     let ingress = Side { name: "ingress", way: &policies.ingress, own: server, other: client.0 };
     egress.write(10, &sets, &mut table);
     ingress.write(20, &sets, &mut table);
+    if let Some(guard) = guard {
+        table.guard_tunnel(guard);
+    }
 }
 
 /// What the kernel calls things whose own names are longer than it takes.
