@@ -6,7 +6,7 @@ use kactor_network::cidr::Cidr;
 use kactor_network::nft::{message, table};
 use kactor_network::policies::{Told, plan};
 use kactor_network::view::View;
-use kactor_network::{balancers, ipam};
+use kactor_network::{balancers, ipam, ways};
 
 use super::*;
 
@@ -61,4 +61,27 @@ fn the_forms_of_before_dual_stack_answer_for_ipv4() {
         table::get_table("t"),
     ];
     assert_eq!((requests.map(|it| it[16]), message::FAMILY_IPV4), ([2; 4], 2));
+}
+
+/// `Cidr` reads both families now, and some of its functions are for IPv4 alone.
+#[test]
+fn a_network_of_ipv6_in_the_place_of_ipv4_is_refused_or_left_out() {
+    const WRONG: &str = "fd00::/64";
+    let (data, machine) = (tempfile::tempdir().unwrap(), Machine::start());
+    let services = NetworkConfig { service_cidr: WRONG.to_owned(), ..config(data.path()) };
+    let of_services = Network::new(machine.env().clone(), services).err().unwrap().to_string();
+    let network = Network::new(machine.env().clone(), config(data.path())).unwrap();
+    let of_pods = [WRONG, "fd00::/64,10.244.0.0/24"].map(|it| network.configure(it).unwrap_err());
+    for refused in of_pods.iter().chain([&of_services]) {
+        assert!(refused.contains("`fd00::/64` is not an IPv4 network"), "{refused}");
+    }
+    machine.stop();
+
+    let mut view = View::default();
+    let addresses = json!([{"type": "InternalIP", "address": "192.0.2.2"}]);
+    let node = json!({"spec": {"podCIDRs": [WRONG]}, "status": {"addresses": addresses}});
+    view.change(Feed::Nodes, (String::new(), "n2".to_owned()), Some(&node)).unwrap();
+    let [pod_cidr, service_cidr] = ["10.244.0.0/24", "10.96.0.0/16"].map(|it| it.parse().unwrap());
+    let place = ways::Place { node_name: "n1", pod_cidr, service_cidr, ipv6: None, host: &[] };
+    assert!(view.pod_cidrs().is_empty() && ways::plan(&place, &view).is_empty());
 }
