@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use crate::cidr::Cidr;
 use crate::conntrack::entry::Entry;
 use crate::ruleset::{self, Site};
 use crate::view::View;
@@ -77,6 +78,12 @@ impl Fronts {
     pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<Ipv4Addr>) -> bool {
         self.is_stale_on(entry, &own.iter().copied().map(IpAddr::V4).collect())
     }
+}
+
+/// True if it leads to a pod of another node under a source outside of `own`, which a host that encrypts does not believe.
+pub(crate) fn is_of_clear_ways(entry: &Entry, own: Cidr, cluster: &[Cidr]) -> bool {
+    let to = entry.answered_by.ip();
+    cluster.iter().any(|it| it.contains(to)) && !own.contains(to) && !own.contains(entry.seen_as)
 }
 
 #[cfg(test)]

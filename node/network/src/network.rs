@@ -177,7 +177,7 @@ impl Network {
         let plugins = config.plugins.clone().map(|it| Arc::new(Plugins::new(env.clone(), it)));
         let encryption =
             Encryption::of(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
-        Ok(Arc::new_cyclic(|me| Self {
+        let network = Arc::new_cyclic(|me| Self {
             names: Names::of(&config.instance),
             env,
             config,
@@ -203,7 +203,9 @@ impl Network {
             balancing: Balancing::default(),
             plugins,
             me: me.clone(),
-        }))
+        });
+        network.close_earlier_ways();
+        Ok(network)
     }
 
     /// The nameserver's address, for the `kube-dns` Service.

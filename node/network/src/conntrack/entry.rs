@@ -26,6 +26,8 @@ pub struct Entry {
     pub sent_to: SocketAddr,
     /// Who the answers come from: the endpoint, or `sent_to` where nothing was translated.
     pub answered_by: SocketAddr,
+    /// The client's address as that one sees it.
+    pub(crate) seen_as: IpAddr,
     /// Tells the entry from a later one between the same two.
     id: [u8; 4],
 }
@@ -49,9 +51,9 @@ impl Entry {
                 _ => {}
             }
         }
-        let (original, answered_by) = (original?, reply?.source);
-        let Tuple { source: client, destination: sent_to } = original;
-        Some(Self { client, sent_to, answered_by, id: id? })
+        let Tuple { source: client, destination: sent_to } = original?;
+        let Tuple { source: answered_by, destination: seen_as } = reply?;
+        Some(Self { client, sent_to, answered_by, seen_as: seen_as.ip(), id: id? })
     }
 
     /// What names this entry and no other. Without a direction's tuple the kernel would delete all that it has.
@@ -103,7 +105,14 @@ pub mod tests {
     pub fn entry(text: &str) -> Entry {
         let mut sides = text.split(' ').map(|it| it.parse().unwrap());
         let mut next = || sides.next().unwrap();
-        Entry { client: next(), sent_to: next(), answered_by: next(), id: [0, 0, 0, 7] }
+        let client: SocketAddr = next();
+        Entry {
+            client,
+            sent_to: next(),
+            answered_by: next(),
+            seen_as: client.ip(),
+            id: [0, 0, 0, 7],
+        }
     }
 
     /// As the kernel dumps it.

@@ -34,9 +34,17 @@ pub fn clear_in(
     fronts: &Fronts,
     own: &BTreeSet<IpAddr>,
 ) -> Result<usize, ConntrackError> {
+    clear_where(family, &|it| fronts.is_stale_on(it, own))
+}
+
+/// Deletes the UDP entries that are stale; says how many.
+pub(crate) fn clear_where(
+    family: Family,
+    is_stale: &dyn Fn(&Entry) -> bool,
+) -> Result<usize, ConntrackError> {
     let mut n_cleared = 0;
     for _ in 0..LOOKS_MAX {
-        let found = find(family, fronts, own)?;
+        let found = find(family, is_stale)?;
         found.chunks(DELETIONS_PER_SEND).try_for_each(delete)?;
         n_cleared += found.len();
         if found.len() < FOUND_MAX {
@@ -52,11 +60,7 @@ pub fn clear(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<usize, Conntra
 }
 
 /// The first stale entries of a dump. What the kernel has still to say is dropped with the socket.
-fn find(
-    family: Family,
-    fronts: &Fronts,
-    own: &BTreeSet<IpAddr>,
-) -> Result<Vec<Entry>, ConntrackError> {
+fn find(family: Family, is_stale: &dyn Fn(&Entry) -> bool) -> Result<Vec<Entry>, ConntrackError> {
     let socket = open()?;
     let request = message::single_in(family, (CONNTRACK, GET), DUMP, |_| {});
     socket.send(&request, 0).map_err(ConntrackError::Socket)?;
@@ -65,7 +69,7 @@ fn find(
         let (answer, _) = socket.recv_from_full().map_err(ConntrackError::Socket)?;
         refusal(&answer, "to list connections", &[])?;
         let entries = message::bodies(&answer, CONNTRACK).filter_map(Entry::read);
-        out.extend(entries.filter(|it| fronts.is_stale_on(it, own)));
+        out.extend(entries.filter(is_stale));
         if out.len() >= FOUND_MAX || message::is_last(&answer) {
             return Ok(out);
         }

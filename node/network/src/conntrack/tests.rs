@@ -156,3 +156,18 @@ fn what_is_still_to_be_looked_through_follows_later_changes() {
     due.note(&fronts(&[b, c]), &Fronts::default());
     assert_eq!(due, fronts(&[]), "the service went");
 }
+
+#[test]
+fn encryption_ends_the_flows_to_other_nodes_pods_whose_source_is_not_of_ours() {
+    let (own, cluster) = ("10.244.0.0/24".parse().unwrap(), ["10.244.0.0/16".parse().unwrap()]);
+    for (to, seen_as, is_ended) in [
+        ("10.244.1.2", "192.0.2.1", true),
+        ("10.244.1.2", "10.244.0.1", false),
+        ("10.244.0.2", "192.0.2.9", false),
+        ("192.0.2.2", "192.0.2.1", false),
+    ] {
+        let mut flow = entry::tests::entry(&format!("192.0.2.9:4000 192.0.2.1:30053 {to}:53"));
+        flow.seen_as = seen_as.parse().unwrap();
+        assert_eq!(is_of_clear_ways(&flow, own, &cluster), is_ended, "{seen_as} to {to}");
+    }
+}

@@ -16,8 +16,10 @@ use sha2::{Digest, Sha256};
 
 use super::telling::Subject;
 use super::{Network, RETRY_MAX, RETRY_MIN, carrier};
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
+use crate::conntrack::{self, kernel};
 use crate::links::remote::{self, TunnelEnd};
+use crate::nft::TableId;
 use crate::ways::{self, Place, Ways, encrypted};
 use crate::{encryption, nft};
 
@@ -66,13 +68,47 @@ impl Network {
         Ok(())
     }
 
+    /// At once, since the API may be away for long: the routes of an earlier start without encryption still carry pods' packets.
+    /// A host without rules of such a start is left alone, for nobody has checked yet that the networks are free on it.
+    pub(super) fn close_earlier_ways(&self) {
+        let Some(encryption) = self.encryption.as_ref().filter(|_| self.plugins.is_none()) else {
+            return;
+        };
+        let close = |family| {
+            let has = |name: &str| nft::exists(TableId { family, name });
+            if has(&self.names.table)? && !has(&self.names.encrypted_table)? {
+                return nft::table::encrypted::close(&self.names, family, &encryption.cluster);
+            }
+            Ok(())
+        };
+        // `close_clear_ways` tries again, and keeps the node from being ready.
+        for error in Family::BOTH.into_iter().filter_map(|it| close(it).err()) {
+            tracing::error!(text = chain(&error), "pods' packets may still leave in clear");
+        }
+    }
+
     /// Before the node takes pods: from their first packet on none leaves in clear, and a host that cannot see to it is not ready.
     pub(super) fn close_clear_ways(&self) -> Result<(), String> {
         if self.encryption.is_some() && !self.started.load(Ordering::SeqCst) {
             // Without a ledger no pod is connected.
             self.hold_ways(None).inspect_err(|_| *self.ledger() = None)?;
+            self.forget_clear_flows();
         }
         Ok(())
+    }
+
+    /// Behind the rules: the next packet of such a flow gets a source that the other host believes.
+    fn forget_clear_flows(&self) {
+        let Some(encryption) = &self.encryption else { return };
+        for own in self.families().iter().filter_map(|it| Some(self.site(*it)?.pod_cidr)) {
+            let cleared = kernel::clear_where(own.family(), &|it| {
+                conntrack::is_of_clear_ways(it, own, &encryption.cluster)
+            });
+            if let Err(error) = cleared {
+                let text = chain(&error);
+                tracing::warn!(text, "UDP flows of before the encryption may get no answers");
+            }
+        }
     }
 
     pub(super) async fn keep_ways(self: Arc<Self>) {

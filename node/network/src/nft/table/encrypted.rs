@@ -7,13 +7,27 @@ use super::{
     Batch, Compare, FIRST, Field, Meta, Rule, Table, Verdict, address_in, create_table,
     delete_table, link_name,
 };
-use crate::cidr::Cidr;
+use crate::cidr::{Cidr, Family};
 use crate::names::Names;
 use crate::nft::{NftError, commit};
 
 /// Replaces the table in the family of `own`, this node's pod network. `networks`: where pods may be.
 pub fn replace(names: &Names, own: Cidr, networks: &[Cidr]) -> Result<(), NftError> {
-    let (name, mut batch) = (&names.encrypted_table, Batch::of(own.family()));
+    write(names, own.family(), Some(own), networks)
+}
+
+/// The part that drops, for a node that has not heard yet which network is its own.
+pub(crate) fn close(names: &Names, family: Family, networks: &[Cidr]) -> Result<(), NftError> {
+    write(names, family, None, networks)
+}
+
+fn write(
+    names: &Names,
+    family: Family,
+    own: Option<Cidr>,
+    networks: &[Cidr],
+) -> Result<(), NftError> {
+    let (name, mut batch) = (&names.encrypted_table, Batch::of(family));
     create_table(name, &mut batch);
     delete_table(name, &mut batch);
     create_table(name, &mut batch);
@@ -29,7 +43,7 @@ pub fn replace(names: &Names, own: Cidr, networks: &[Cidr]) -> Result<(), NftErr
                 it.verdict(Verdict::Accept);
             });
         }
-        for cidr in networks.iter().filter(|it| it.family() == own.family()) {
+        for cidr in networks.iter().filter(|it| it.family() == family) {
             for field in fields {
                 table.rule(chain, |it| {
                     address_in(it, *field, *cidr, Compare::Equal);
@@ -38,13 +52,15 @@ pub fn replace(names: &Names, own: Cidr, networks: &[Cidr]) -> Result<(), NftErr
             }
         }
     }
-    // An answer to any other source, the host's own address among them, would not come back through the device.
-    table.chain("sources", Some(("nat", 4, 101)));
-    table.rule("sources", |it| {
-        is_link(it, Meta::OutputName, &names.encrypted);
-        address_in(it, Field::Source, own, Compare::Differs);
-        it.masquerade();
-    });
+    if let Some(own) = own {
+        // An answer to any other source, the host's own address among them, would not come back through the device.
+        table.chain("sources", Some(("nat", 4, 101)));
+        table.rule("sources", |it| {
+            is_link(it, Meta::OutputName, &names.encrypted);
+            address_in(it, Field::Source, own, Compare::Differs);
+            it.masquerade();
+        });
+    }
     commit(batch, name)
 }
 

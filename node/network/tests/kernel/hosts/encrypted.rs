@@ -149,6 +149,21 @@ fn restart(
     change: fn(&mut NetworkConfig),
     meanwhile: impl Fn(&Pod),
 ) {
+    restart_without_api(hosts, nth, change, meanwhile);
+    hear_of_own_node(hosts, nth);
+}
+
+fn hear_of_own_node(hosts: &[Host], nth: usize) {
+    let host = &hosts[nth];
+    in_space(host, || host.network.configure(NODES[nth].1).unwrap());
+}
+
+fn restart_without_api(
+    hosts: &mut Vec<Host>,
+    nth: usize,
+    change: fn(&mut NetworkConfig),
+    meanwhile: impl Fn(&Pod),
+) {
     let host = hosts.remove(nth);
     host.machine.stop();
     meanwhile(&host.pod);
@@ -158,7 +173,6 @@ fn restart(
     let start = || {
         let machine = Machine::start();
         let network = Network::new(machine.env().clone(), config).unwrap();
-        network.configure(NODES[nth].1).unwrap();
         (machine, network)
     };
     let (machine, network) = netns::inside(&host.space.netns, start).unwrap();
@@ -263,5 +277,64 @@ fn a_port_that_is_closed_between_hosts_is_told_and_a_lost_device_comes_back() {
     api.until_warned(":8473/udp: no answer; does kactor run there");
     ip(&router, "rule del ipproto udp dport 8473 blackhole");
     until_all_hear(&hosts);
+    end(hosts);
+}
+
+#[test]
+fn the_switch_holds_before_the_api_answers_and_steady_flows_go_on_behind_it() {
+    if !is_root() {
+        return;
+    }
+    let router = router();
+    let mut hosts = three_with(&router, with_ipv6);
+    tell(&hosts, &NODES);
+    let ear = ear(&hosts[1]);
+    let at = ear.local_addr().unwrap();
+    let lead_to_ear = |host: &Host| {
+        let ports = json!([{"port": 53, "protocol": "UDP", "nodePort": 30053}]);
+        let service = json!({"spec": {"clusterIP": "10.96.0.53", "ports": ports}});
+        let slice = json!({
+            "metadata": {"labels": {"kubernetes.io/service-name": "udp"}}, "addressType": "IPv4",
+            "ports": [{"port": at.port(), "protocol": "UDP"}], "endpoints": [{"addresses": [at.ip()]}],
+        });
+        host.network.changed(Feed::Services, "default", "udp", Some(&service));
+        host.network.changed(Feed::EndpointSlices, "default", "udp-1", Some(&slice));
+        settle(host);
+    };
+    let own = in_space(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap());
+    let outside = netns::inside(&router.netns, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+    let node_port = SocketAddr::from(([192, 0, 2, 1], 30053));
+    let until_flows_arrive = |when: &str| {
+        for (socket, to) in [(&own, at), (&outside, node_port)] {
+            let (word, mut heard) = (format!("to {to} {when}"), [0; 64]);
+            until(&word, || {
+                socket.send_to(word.as_bytes(), to).unwrap();
+                let mut all = std::iter::from_fn(|| {
+                    ear.recv(&mut heard).ok().map(|len| heard[..len] == *word.as_bytes())
+                });
+                all.any(|it| it)
+            });
+        }
+    };
+    lead_to_ear(&hosts[0]);
+    until_flows_arrive("in clear");
+    let of_ipv6 = "[fd00:244:0:1::2]:9".parse().unwrap();
+    for to in [at, of_ipv6] {
+        let wire = Wire::at(&router);
+        whisper(&hosts[0].pod, to);
+        until("the wire shows what is in clear", || wire.has_shown_the_secret());
+    }
+    (0..3).for_each(|nth| restart_without_api(&mut hosts, nth, encrypting, |_| ()));
+    let wire = Wire::at(&router);
+    for to in [at, of_ipv6] {
+        whisper(&hosts[0].pod, to);
+        assert!(!wire.has_shown_the_secret(), "to {to}");
+    }
+    let api = Arc::new(Api::default());
+    (0..3).for_each(|nth| hear_of_own_node(&hosts, nth));
+    hosts.iter().for_each(|it| api.meet(it, &[]));
+    hosts.iter().for_each(|it| api.feed(it));
+    lead_to_ear(&hosts[0]);
+    until_flows_arrive("encrypted");
     end(hosts);
 }
