@@ -73,7 +73,13 @@ pub(crate) async fn begin(host: &Host, pod_uid: &str, it: &Claimed) -> Result<()
         Some(Err(why)) => say_unkept(host, it, why).await,
         None => {}
     }
-    tell_growth(host, &it.claim, &it.volume).await
+    // Somebody else changed the claim: that holds up no pod. It is read and told once more.
+    if !tell_growth(host, &it.claim, &it.volume).await?
+        && let Err(why) = grow(host, &it.volume).await
+    {
+        tracing::warn!(volume = name, why, "a claim hears of its new size with its next pod");
+    }
+    Ok(())
 }
 
 /// Measures the pod's folders anew.
@@ -119,9 +125,9 @@ pub(crate) async fn grow(host: &Host, volume: &Value) -> Result<(), String> {
         403 | 404 => return Ok(()),
         code => return Err(refusal(code, &reply.body)),
     };
-    match claim["metadata"]["uid"] == holder["uid"] {
-        true => tell_growth(host, &claim, volume).await,
-        false => Ok(()),
+    match claim["metadata"]["uid"] != holder["uid"] || tell_growth(host, &claim, volume).await? {
+        true => Ok(()),
+        false => Err("the claim changed while it was told of its new size".to_owned()),
     }
 }
 
@@ -136,12 +142,10 @@ async fn keep(host: &Host, volume: &Value) -> Result<Option<Result<Fill, Unkept>
     Ok(kept)
 }
 
-async fn tell_growth(host: &Host, claim: &Value, volume: &Value) -> Result<(), String> {
+/// `false` if the claim has changed since it was read.
+async fn tell_growth(host: &Host, claim: &Value, volume: &Value) -> Result<bool, String> {
     let capacity = tree::text(volume, "spec.capacity.storage");
-    match growth(claim, capacity).is_none() || say_grown(host, claim, capacity).await? {
-        true => Ok(()),
-        false => Err("the claim changed while it was told of its new size".to_owned()),
-    }
+    Ok(growth(claim, capacity).is_none() || say_grown(host, claim, capacity).await?)
 }
 
 fn usage(host: &Host, it: Fill) -> Usage {

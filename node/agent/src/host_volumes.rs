@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_csi::Storage;
 use kactor_drivers::error::chain;
+use kactor_plugins::Turns;
 use kactor_runtime::env::Env;
 use kactor_volumes::beneath::Beneath;
 use kactor_volumes::content::Files;
@@ -24,7 +25,7 @@ use kactor_volumes::usage;
 
 use self::iscsi::Initiator;
 use crate::pod_files::HostNames;
-use crate::ports::{VolumeFailure, VolumeHost};
+use crate::ports::{KUBELET_DIR, VolumeFailure, VolumeHost};
 use crate::spec::Pod;
 
 mod file_systems;
@@ -61,8 +62,8 @@ pub struct HostVolumes {
     kubelet_dir: PathBuf,
     storage: Option<Arc<Storage>>,
     initiator: Option<Initiator>,
-    /// Held by whoever looks at a disk and mounts it.
-    disks: tokio::sync::Mutex<()>,
+    /// By device number: of whoever looks at a disk and mounts it.
+    disks: Turns,
 }
 
 impl HostVolumes {
@@ -74,7 +75,7 @@ impl HostVolumes {
             root,
             storage: None,
             initiator: None,
-            disks: tokio::sync::Mutex::new(()),
+            disks: Turns::default(),
         }
     }
 
@@ -163,6 +164,12 @@ fn host_names() -> HostNames {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let hostname = read("/proc/sys/kernel/hostname").trim().to_owned();
     HostNames { hostname, hosts: read("/etc/hosts") }
+}
+
+/// The same file below `usual`, if only that one is there.
+fn or_usual(path: PathBuf, own: &Path, usual: &Path) -> PathBuf {
+    let other = path.strip_prefix(own).ok().map(|it| usual.join(it));
+    other.filter(|it| !path.exists() && it.exists()).unwrap_or(path)
 }
 
 fn write_file(path: &Path, content: &[u8]) -> std::io::Result<()> {
@@ -304,6 +311,11 @@ impl VolumeHost for HostVolumes {
         self.kubelet_dir.clone()
     }
 
+    async fn find_profile(&self, path: PathBuf) -> Result<PathBuf, VolumeFailure> {
+        let own = self.kubelet_dir.clone();
+        self.blocking(move || Ok(or_usual(path, &own, Path::new(KUBELET_DIR)))).await
+    }
+
     fn folders(&self) -> PathBuf {
         folder::all(&self.root)
     }
@@ -403,5 +415,17 @@ mod tests {
         block_on(host.unmount("u")).unwrap();
         assert!(!temp.path().join("pods/u").exists());
         block_on(host.unmount("u")).unwrap();
+    }
+
+    #[test]
+    fn a_profile_that_the_nodes_folder_lacks_is_taken_from_the_usual_one() {
+        let root = tempfile::tempdir().unwrap();
+        let (own, usual) = (root.path().join("own"), root.path().join("usual"));
+        for path in [own.join("both"), usual.join("both"), usual.join("old")] {
+            write_file(&path, b"{}").unwrap();
+        }
+        for (name, folder) in [("both", &own), ("old", &usual), ("none", &own)] {
+            assert_eq!(or_usual(own.join(name), &own, &usual), folder.join(name));
+        }
     }
 }

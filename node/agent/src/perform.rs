@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kactor_devices::Devices;
 use kactor_drivers::driver::Driver;
 use kactor_drivers::error::{DriverError, chain};
-use kactor_drivers::spec::SandboxId;
+use kactor_drivers::spec::{SandboxId, Seccomp};
 use kactor_drivers::status::SandboxStatus;
 use kactor_images::Pulled;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
@@ -566,6 +566,9 @@ async fn prepare(
         node_memory_bytes: host.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs).map_err(|it| it.to_string())?;
+    if let Seccomp::Localhost(path) = &mut spec.security.seccomp {
+        *path = host.volumes.find_profile(path.clone()).await.map_err(|it| it.why)?;
+    }
     let address = hooks::address(host, pod, &task.seen).unwrap_or_default();
     strangers::note(pod, container, &address, &mut spec);
     if task.seen.round > 0 {

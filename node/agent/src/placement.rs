@@ -11,6 +11,8 @@ use crate::machine::Doom;
 use crate::spec::Toleration;
 use crate::static_pods::MIRROR;
 
+/// The reason of a pod that the node's labels do not fit.
+pub(crate) const NOT_SELECTED: &str = "NodeAffinity";
 const REQUIRED: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution";
 
 /// What of a Node decides which pods belong on it.
@@ -38,7 +40,7 @@ impl Place {
     /// Takes the pod, or says why not.
     pub fn admit(&self, pod: &Value) -> Result<(), Doom> {
         let (reason, why) = if !self.is_selected(pod) {
-            ("NodeAffinity", "node(s) didn't match Pod's node affinity/selector")
+            (NOT_SELECTED, "node(s) didn't match Pod's node affinity/selector")
         } else if meta::annotation(pod, MIRROR).is_none() && !self.is_tolerated(pod) {
             ("TaintToleration", "node(s) had taints that the pod didn't tolerate")
         } else {

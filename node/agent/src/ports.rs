@@ -26,6 +26,9 @@ use crate::pod_link::PodLink;
 use crate::probes::ProbeOutcome;
 use crate::spec::{Container, HttpGetAction, Pod, Probe};
 
+/// Of an ordinary host.
+pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
+
 /// The control plane did not answer; the request may or may not have been carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the control plane does not answer: {why}")]
@@ -171,7 +174,11 @@ pub trait VolumeHost: Send + Sync {
     async fn let_go(&self, _pod_uid: &str, _container: &str) {}
     /// Where people and their plugins expect the node's files (`--kubelet-dir`).
     fn kubelet_dir(&self) -> PathBuf {
-        PathBuf::from("/var/lib/kubelet")
+        PathBuf::from(KUBELET_DIR)
+    }
+    /// Where a seccomp profile below `kubelet_dir` lies in truth: earlier versions looked in `/var/lib/kubelet` alone.
+    async fn find_profile(&self, path: PathBuf) -> Result<PathBuf, VolumeFailure> {
+        Ok(path)
     }
     /// Where folders are that are PersistentVolumes of this node.
     fn folders(&self) -> PathBuf;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::placement::{NOT_SELECTED, Place};
 use crate::ports::ManifestFiles;
 use crate::shutdown::{NOT_ADMITTED, TERMINATED};
 use crate::spec::Pod;
@@ -64,6 +65,19 @@ pub enum Step {
 /// While a file can't be read, nothing is removed for being absent: it may be half saved. A changed pod is removed first, and made
 /// anew when its name is free.
 pub fn steps(files: &ManifestFiles, node: &str, present: &[Value]) -> Vec<Step> {
+    steps_at(files, node, present, None)
+}
+
+/// As `steps`; and a pod that the node's labels did not fit is made anew when they do, and no sooner: it would be refused again.
+pub(crate) fn steps_at(
+    files: &ManifestFiles,
+    node: &str,
+    present: &[Value],
+    place: Option<&Place>,
+) -> Vec<Step> {
+    let fits_now = |pod: &Value| {
+        has_failed(pod, &[NOT_SELECTED]) && place.is_some_and(|it| it.admit(pod).is_ok())
+    };
     let is_ours = |it: &&Value| hash_of(it).is_string();
     let present: Vec<&Value> = present.iter().filter(is_ours).collect();
     let mut out = Vec::new();
@@ -74,7 +88,7 @@ pub fn steps(files: &ManifestFiles, node: &str, present: &[Value]) -> Vec<Step> 
         }
         match present.iter().find(|it| key(it) == key(&pod)) {
             None => out.push(Step::Create(pod)),
-            Some(it) if hash_of(it) == hash_of(&pod) && !is_shut_down(it) => {}
+            Some(it) if hash_of(it) == hash_of(&pod) && !is_shut_down(it) && !fits_now(it) => {}
             Some(it) => out.extend(removal(it)),
         }
     }
@@ -87,8 +101,12 @@ pub fn steps(files: &ManifestFiles, node: &str, present: &[Value]) -> Vec<Step> 
 
 /// A pod that has failed never runs again, and no controller replaces this one after a reboot.
 fn is_shut_down(pod: &Value) -> bool {
+    has_failed(pod, &[TERMINATED, NOT_ADMITTED])
+}
+
+fn has_failed(pod: &Value, reasons: &[&str]) -> bool {
     let status = &pod["status"];
-    status["phase"] == "Failed" && [TERMINATED, NOT_ADMITTED].contains(&text(status, "reason"))
+    status["phase"] == "Failed" && reasons.contains(&text(status, "reason"))
 }
 
 /// Says whose the pod is and since when, as it is created.
@@ -195,6 +213,24 @@ mod tests {
             present["status"] = json!({ "phase": "Failed", "reason": reason });
             let steps = steps(&files, "n", &[present]);
             assert_eq!(matches!(steps[..], [Step::Delete { .. }]), goes, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_pod_that_the_labels_did_not_fit_begins_anew_when_they_do() {
+        let mut web = file("web", "x:1");
+        web["spec"]["nodeSelector"] = json!({"disk": "ssd"});
+        for (reason, disk, goes) in [
+            ("NodeAffinity", Some("ssd"), true),
+            ("NodeAffinity", Some("hdd"), false),
+            ("NodeAffinity", None, false),
+            ("OutOfcpu", Some("ssd"), false),
+        ] {
+            let place = disk.map(|it| Place::of(&json!({"metadata": {"labels": {"disk": it}}})));
+            let mut present = made(&web);
+            present["status"] = json!({ "phase": "Failed", "reason": reason });
+            let steps = steps_at(&files(vec![web.clone()]), "N1", &[present], place.as_ref());
+            assert_eq!(matches!(steps[..], [Step::Delete { .. }]), goes, "{reason} {disk:?}");
         }
     }
 

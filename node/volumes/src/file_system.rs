@@ -32,6 +32,11 @@ pub enum Origin {
         path: String,
         fs_type: String,
     },
+    /// A disk that this pod only reads, while others on this node may write: it gets no file system and no group from this pod.
+    Lent {
+        path: String,
+        fs_type: String,
+    },
 }
 
 /// `nfs` of a pod's volume or of a PersistentVolume.
@@ -91,7 +96,7 @@ impl FileSystem {
     pub(crate) fn folder(&self) -> &'static str {
         match self.origin {
             Origin::Nfs { .. } => FOLDERS[0],
-            Origin::Local { .. } => FOLDERS[1],
+            Origin::Local { .. } | Origin::Lent { .. } => FOLDERS[1],
         }
     }
 
@@ -100,10 +105,24 @@ impl FileSystem {
         matches!(self.origin, Origin::Local { .. }) && !self.is_read_only
     }
 
+    /// Where it is on this host, unless a server has it.
+    pub fn path(&self) -> Option<&str> {
+        match &self.origin {
+            Origin::Nfs { .. } => None,
+            Origin::Local { path, .. } | Origin::Lent { path, .. } => Some(path),
+        }
+    }
+
+    /// Whether an empty disk may get its file system.
+    pub fn may_be_made(&self) -> bool {
+        let mut options = self.options.iter().flat_map(|it| it.split(','));
+        self.is_given_to_group() && !options.any(|it| it == "ro")
+    }
+
     pub fn fs_type(&self) -> &str {
         match &self.origin {
             Origin::Nfs { .. } => "nfs",
-            Origin::Local { fs_type, .. } => fs_type,
+            Origin::Local { fs_type, .. } | Origin::Lent { fs_type, .. } => fs_type,
         }
     }
 
@@ -118,7 +137,7 @@ impl FileSystem {
         let device = match &self.origin {
             Origin::Nfs { server, path } if server.contains(':') => format!("[{server}]:{path}"),
             Origin::Nfs { server, path } => format!("{server}:{path}"),
-            Origin::Local { path, .. } => path.clone(),
+            Origin::Local { path, .. } | Origin::Lent { path, .. } => path.clone(),
         };
         out.extend(["--".to_owned(), device, at.display().to_string()]);
         out

@@ -28,6 +28,8 @@ pub struct Lun {
     pub fs_type: Option<String>,
     pub options: Vec<String>,
     pub is_read_only: bool,
+    /// The pod only reads, however the disk is mounted.
+    pub is_claimed_to_read: bool,
     /// The PersistentVolume; `None` if the pod names the disk itself.
     pub volume: Option<String>,
 }
@@ -72,6 +74,7 @@ impl RawLun {
             fs_type: Some(file_system::fs_type("iscsi", &self.fs_type)?),
             options: Vec::new(),
             is_read_only: self.read_only,
+            is_claimed_to_read: false,
             volume: None,
         })
     }
@@ -115,9 +118,11 @@ pub fn of_volume(volume: &Value, is_claimed_to_read: bool) -> Result<Option<Lun>
         lun.fs_type = None;
     }
     // Other nodes may have it mounted. Elsewhere a writer on this node may, and one disk is not mounted in both ways.
-    let mut modes = spec["accessModes"].as_array().into_iter().flatten();
-    let is_shared = modes.any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
-    lun.is_read_only |= is_claimed_to_read && is_shared;
+    let modes = || spec["accessModes"].as_array().into_iter().flatten();
+    let is_shared = modes().any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
+    let has_no_writer = modes().all(|it| it == "ReadOnlyMany");
+    lun.is_read_only |= is_shared && (is_claimed_to_read || has_no_writer);
+    lun.is_claimed_to_read = is_claimed_to_read;
     Ok(Some(lun))
 }
 
@@ -133,7 +138,10 @@ impl Lun {
         match self.fs_type.clone() {
             None => Source::HostPath { path, kind: HostPathKind::BlockDevice },
             Some(fs_type) => Source::FileSystem(Box::new(FileSystem {
-                origin: Origin::Local { path, fs_type },
+                origin: match self.is_claimed_to_read {
+                    true => Origin::Lent { path, fs_type },
+                    false => Origin::Local { path, fs_type },
+                },
                 options: self.options.clone(),
                 is_read_only: self.is_read_only,
             })),
@@ -173,6 +181,8 @@ mod tests {
         for (spec, is_claimed_to_read, expected) in [
             (json!({"accessModes": ["ReadWriteOnce"]}), true, "-t ext4"),
             (json!({"accessModes": ["ReadOnlyMany"]}), true, "-t ext4 -o ro"),
+            (json!({"accessModes": ["ReadOnlyMany"]}), false, "-t ext4 -o ro"),
+            (json!({"accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}), false, "-t ext4"),
             (
                 json!({"iscsi": {"fsType": "xfs", "readOnly": true}, "mountOptions": ["noatime"]}),
                 false,
@@ -188,6 +198,15 @@ mod tests {
             raw,
             Source::HostPath { path: "/d".to_owned(), kind: HostPathKind::BlockDevice }
         );
+    }
+
+    #[test]
+    fn a_pod_that_only_reads_gives_the_disk_no_file_system_and_no_group() {
+        for is_claimed_to_read in [false, true] {
+            let lun = read(json!({"accessModes": ["ReadWriteOnce"]}), is_claimed_to_read).unwrap();
+            let Source::FileSystem(it) = lun.at(Path::new("/d")) else { panic!("{lun:?}") };
+            assert_eq!([it.may_be_made(), it.is_given_to_group()], [!is_claimed_to_read; 2]);
+        }
     }
 
     #[test]

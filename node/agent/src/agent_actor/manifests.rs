@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::AgentActor;
 use crate::perform::{Host, read, refusal};
-use crate::static_pods::{MIRROR, Step, sign, steps};
+use crate::static_pods::{MIRROR, Step, sign, steps_at};
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,8 @@ impl AgentActor {
         let present = self.objects.values().filter(is_mirror);
         let present: Vec<Value> =
             present.filter_map(|it| serde_json::from_slice(it).ok()).collect();
-        let steps = steps(&files, &self.host.config.node_name, &present);
+        let place = self.doubts.place.as_ref();
+        let steps = steps_at(&files, &self.host.config.node_name, &present, place);
         if source.is_none() && steps.is_empty() {
             return;
         }

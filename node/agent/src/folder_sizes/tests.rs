@@ -14,6 +14,9 @@ use super::*;
 use crate::ports::{ControlPlane, Unanswered, VolumeFailure, VolumeHost};
 use crate::spec::Pod;
 
+/// A size at which somebody else changes the claim, again and again.
+const CONTESTED: &str = "3k";
+
 /// A disk and an API that note, in one order, what is done to them.
 struct World {
     has_quotas: bool,
@@ -84,7 +87,9 @@ impl ControlPlane for World {
         let said = ["reason", "involvedObject.uid", "status.capacity.storage"];
         let said = said.map(|it| tree::text(&body, it)).join(" ");
         self.done.lock().unwrap().push(format!("{} {}", call.target.resource, said.trim()));
-        Ok(ApiReply { code: 200, body: bytes::Bytes::new() })
+        let code =
+            if tree::text(&body, "status.capacity.storage") == CONTESTED { 409 } else { 200 };
+        Ok(ApiReply { code, body: bytes::Bytes::new() })
     }
 }
 
@@ -139,4 +144,13 @@ fn the_quota_grows_before_the_claim_says_so_and_its_use_is_known() {
 fn a_claim_without_a_pod_is_left_to_its_next_one() {
     let done = done(true, 403, async |host| grow(host, &claimed("2k").volume).await.unwrap());
     assert_eq!(done, ["limit 2000"]);
+}
+
+#[test]
+fn a_claim_that_others_change_holds_up_no_pod() {
+    let done = done(true, 200, async |host| {
+        begin(host, "a", &claimed(CONTESTED)).await.unwrap();
+        assert!(grow(host, &claimed(CONTESTED).volume).await.is_err(), "so it is tried again");
+    });
+    assert_eq!(done, ["limit 3000", "persistentvolumeclaims 3k"].repeat(3));
 }

@@ -4,7 +4,7 @@
 //! its words.
 
 use std::io;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const MAKE_MAX: Duration = Duration::from_secs(600);
 const OUTPUT_BYTES_MAX: usize = 4096;
 /// Where `mount` finds who speaks with NFS servers.
 const NFS_PROGRAMS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
-/// `blkid` has found nothing on the disk.
+/// `blkid` has found nothing on the disk, or could not read it.
 const IS_EMPTY: i32 = 2;
 
 impl HostVolumes {
@@ -33,22 +33,33 @@ impl HostVolumes {
         wanted: &FileSystem,
         at: PathBuf,
     ) -> Result<Option<Source>, VolumeFailure> {
-        // Of two pods that begin together, one makes the disk's file system.
-        let _turn = match &wanted.origin {
-            Origin::Local { .. } => Some(self.disks.lock().await),
-            Origin::Nfs { .. } => None,
+        let disk = match wanted.path() {
+            Some(path) => self.disk_at(path.to_owned()).await?,
+            None => None,
         };
-        if let Origin::Local { path, .. } = &wanted.origin
-            && !self.is_disk(path.clone()).await?
-        {
+        if let (Some(path), None) = (wanted.path(), disk) {
             if !wanted.options.is_empty() {
                 let why = format!("mountOptions are honoured for disks, and {path} is none");
                 return Err(VolumeFailure { why });
             }
             // Whoever made the volume made its folder as well.
             let kind = HostPathKind::Directory;
-            return Ok(Some(Source::HostPath { path: path.clone(), kind }));
+            return Ok(Some(Source::HostPath { path: path.to_owned(), kind }));
         }
+        self.mount_in_turn(disk, wanted, at).await.map(|()| None)
+    }
+
+    /// Of two pods that begin together, one makes the disk's file system. A disk that stalls holds up its own pods alone.
+    async fn mount_in_turn(
+        &self,
+        disk: Option<u64>,
+        wanted: &FileSystem,
+        at: PathBuf,
+    ) -> Result<(), VolumeFailure> {
+        let _turn = match disk {
+            Some(number) => Some(self.disks.take(&number.to_string()).await),
+            None => None,
+        };
         let point = at.clone();
         let is_mounted = self.blocking(move || {
             let failed = |it| VolumeFailure { why: format!("making {}: {it}", point.display()) };
@@ -58,13 +69,15 @@ impl HostVolumes {
             let mounted = mount(&self.env, wanted, &at).await;
             mounted.map_err(|why| VolumeFailure { why })?;
         }
-        Ok(None)
+        Ok(())
     }
 
-    async fn is_disk(&self, path: String) -> Result<bool, VolumeFailure> {
+    /// The device's number, which is the same under each of its names.
+    async fn disk_at(&self, path: String) -> Result<Option<u64>, VolumeFailure> {
         // What is not there is refused as a folder.
-        let look = move || std::fs::metadata(path).is_ok_and(|it| it.file_type().is_block_device());
-        self.blocking(move || Ok(look())).await
+        let look =
+            move || std::fs::metadata(path).ok().filter(|it| it.file_type().is_block_device());
+        self.blocking(move || Ok(look().map(|it| it.rdev()))).await
     }
 }
 
@@ -78,10 +91,8 @@ fn prepare(at: &Path) -> io::Result<bool> {
 }
 
 async fn mount(env: &Env, wanted: &FileSystem, at: &Path) -> Result<(), String> {
-    if let Origin::Local { path, fs_type } = &wanted.origin {
-        let mut options = wanted.options.iter().flat_map(|it| it.split(','));
-        make_if_empty(env, path, fs_type, wanted.is_read_only || options.any(|it| it == "ro"))
-            .await?;
+    if let Some(path) = wanted.path() {
+        make_if_empty(env, path, wanted.fs_type(), !wanted.may_be_made()).await?;
     }
     let arguments = wanted.arguments(at);
     let told = arguments.join(" ");
@@ -108,8 +119,22 @@ async fn make_if_empty(
 ) -> Result<(), String> {
     let texts = |it: &[&str]| it.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
     let look = texts(&["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", disk]);
-    if run(env, "blkid", look, MOUNT_MAX).await?.code != Some(IS_EMPTY) {
+    let looked = run(env, "blkid", look, MOUNT_MAX).await?;
+    if looked.code != Some(IS_EMPTY) {
         return Ok(());
+    }
+    let unread = |program: &str, it: &Ended| {
+        let (status, said) = (status(it), said(it));
+        format!("disk {disk} can't be read, and is left as it is: {program}: {status}: {said}")
+    };
+    if !looked.stderr.is_empty() {
+        return Err(unread("blkid", &looked));
+    }
+    // blkid is silent about some errors. A program reads the first MiB, since one that stalls can be given up.
+    let first = texts(&[&format!("if={disk}"), "of=/dev/null", "bs=4096", "count=256"]);
+    let read = run(env, "dd", first, MOUNT_MAX).await?;
+    if read.code != Some(0) {
+        return Err(unread("dd", &read));
     }
     if is_read_only {
         return Err(format!(
@@ -194,11 +219,13 @@ mod tests {
             let program = it.program.display().to_string();
             let code = self.codes.iter().find(|(name, _)| *name == program).unwrap().1;
             self.asked.lock().unwrap().push(format!("{program} {}", it.args.join(" ")));
+            let is_silent = program == "blkid" && !it.args.iter().any(|it| it == "/dev/closed");
+            let stderr = if is_silent { Vec::new() } else { b"its words\n".to_vec() };
             Box::pin(async move {
                 if code.is_none() {
                     std::future::pending::<()>().await;
                 }
-                Ok(Ended { code, stdout: Vec::new(), stderr: b"its words\n".to_vec() })
+                Ok(Ended { code, stdout: Vec::new(), stderr })
             })
         }
     }
@@ -259,13 +286,47 @@ mod tests {
             [(0, false, None), (2, false, made), (2, true, None), (8, false, None)]
         {
             let machine = Machine::start();
-            let (env, programs) = with(&machine, &[("blkid", Some(found)), ("mkfs.ext4", Some(0))]);
+            let (env, programs) =
+                with(&machine, &[("blkid", Some(found)), ("dd", Some(0)), ("mkfs.ext4", Some(0))]);
             let work =
                 async move { make_if_empty(&env, "/dev/x", "ext4", is_read_only).await.is_err() };
             assert_eq!(machine.block_on(work).unwrap(), found == 2 && is_read_only);
             let asked = programs.asked.lock().unwrap();
-            assert_eq!(asked.get(1).map(String::as_str), expected, "{found}");
+            assert_eq!(asked.get(2).map(String::as_str), expected, "{found}");
         }
+    }
+
+    #[test]
+    fn a_disk_that_cannot_be_read_is_not_taken_for_empty() {
+        for (disk, read, expected) in
+            [("/dev/closed", 0, "blkid: exit status 2"), ("/dev/x", 1, "dd: exit status 1")]
+        {
+            let machine = Machine::start();
+            let codes = [("blkid", Some(2)), ("dd", Some(read)), ("mkfs.ext4", Some(0))];
+            let (env, programs) = with(&machine, &codes);
+            let work = async move { make_if_empty(&env, disk, "ext4", false).await };
+            let why = machine.block_on(work).unwrap().unwrap_err();
+            assert!(why.ends_with(&format!("{expected}: its words")), "{why}");
+            assert!(!programs.asked.lock().unwrap().iter().any(|it| it.starts_with("mkfs")));
+        }
+    }
+
+    #[test]
+    fn a_disk_that_stalls_holds_up_no_other() {
+        let (machine, root) = (Machine::start(), tempfile::tempdir().unwrap());
+        let (env, programs) = with(&machine, &[("blkid", Some(0)), ("mount", Some(0))]);
+        let host = HostVolumes::new(env, root.path().to_owned());
+        let volume = json!({"spec": {"local": {"path": "/dev/x"}}});
+        let wanted = kactor_volumes::file_system::of_volume(&volume).unwrap().unwrap();
+        let (same, other) = (root.path().join("same"), root.path().join("other"));
+        let work = async move {
+            let _stalled = host.disks.take("1").await;
+            let same = Box::pin(host.mount_in_turn(Some(1), &wanted, same));
+            let other = Box::pin(host.mount_in_turn(Some(2), &wanted, other));
+            matches!(select(same, other).await, Either::Right((Ok(()), _)))
+        };
+        assert!(machine.block_on(work).unwrap());
+        assert_eq!(programs.asked.lock().unwrap().len(), 2);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Sessions with iSCSI targets, by open-iscsi's `iscsiadm`: begun for the first pod that needs one, ended after the last.
 //!
-//! A ledger says who has which, and is written before anything is begun. A session that the host had before is used and left alone. No
-//! targets are discovered: that would rewrite the host's records of others. Exit codes: iscsiadm(8).
+//! A ledger says who has which, and is written before anything is begun. A session that the host had before is used and left alone, and
+//! so is a record. No targets are discovered: that would rewrite the host's records of others. Exit codes: iscsiadm(8).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::OpenOptionsExt;
@@ -55,6 +55,8 @@ struct Ledger {
     pods: BTreeMap<String, Held>,
     /// Those that this node began, or was about to.
     begun: BTreeSet<Session>,
+    /// Those of them whose record this node made, or was about to. No other record is changed or deleted.
+    recorded: BTreeSet<Session>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -165,11 +167,17 @@ impl Initiator {
         // A session that is there learns of disks that are new.
         let has_session =
             self.ask(session, &["--rescan"], &[SESSION_NOT_FOUND, NOTHING_FOUND]).await? == 0;
+        let is_new =
+            !has_session && self.ask(session, &["-o", "show"], &[NOTHING_FOUND]).await? != 0;
         let noted = self.note(|it| {
             it.of(pod).disks.insert(disk.clone());
             it.begun.extend((!has_session).then(|| session.clone()));
+            it.recorded.extend(is_new.then(|| session.clone()));
         });
         noted.await?;
+        if is_new {
+            self.ask(session, &["-o", "new"], &[]).await?;
+        }
         if !has_session {
             self.begin(session, settings).await?;
         }
@@ -190,8 +198,10 @@ impl Initiator {
     }
 
     async fn begin(&self, session: &Session, settings: &[(&str, &str)]) -> Result<(), String> {
-        if self.ask(session, &["-o", "show"], &[NOTHING_FOUND]).await? != 0 {
-            self.ask(session, &["-o", "new"], &[]).await?;
+        if !self.book.look(|it| it.recorded.contains(session)) {
+            let hint = "the host has its own record of this target, which is used as it is, without a secretRef";
+            let begun = self.ask(session, &["--login"], &[SESSION_EXISTS]).await;
+            return begun.map(drop).map_err(|why| format!("{why} ({hint})"));
         }
         for (name, value) in settings {
             let set = self.ask(session, &["-o", "update", "-n", name, "-v", value], &[]).await;
@@ -231,12 +241,15 @@ impl Initiator {
         }
         if ends {
             self.ask(session, &["--logout"], &[SESSION_NOT_FOUND, NOTHING_FOUND]).await?;
+        }
+        if ends && self.book.look(|it| it.recorded.contains(session)) {
             // The record has the passwords.
             self.ask(session, &["-o", "delete"], &[NOTHING_FOUND]).await?;
         }
         self.note(|it| {
             it.of(pod).disks.remove(disk);
             it.begun.retain(|it| !ends || it != session);
+            it.recorded.retain(|it| !ends || it != session);
         })
         .await
     }
@@ -306,6 +319,13 @@ fn settings<'a>(lun: &Lun, secret: &'a Texts) -> Result<Vec<(&'static str, &'a s
     out.push(("node.session.auth.authmethod", "CHAP"));
     for (nth, key) in CHAP.into_iter().enumerate() {
         match secret.get(key).filter(|it| !it.is_empty()) {
+            // A record is a file of lines: what follows a line's end would be a setting of its own.
+            Some(value) if value.contains(char::is_control) => {
+                return Err(format!(
+                    "iscsi: {key} of secret {} has a control character, such as a line's end",
+                    named.name
+                ));
+            }
             Some(value) => out.push((key, value.as_str())),
             None if nth < 2 => return Err(format!("iscsi: secret {} has no {key}", named.name)),
             None => {}

@@ -163,12 +163,38 @@ fn a_session_of_the_host_itself_is_used_and_stays() {
 }
 
 #[test]
+fn a_record_of_the_host_itself_is_used_as_it_is_and_stays() {
+    for password in [PASSWORD, "stale"] {
+        with(async |host, life| {
+            let records =
+                BTreeMap::from(["a:3260", "b:3260"].map(|it| (it.to_owned(), secret(password))));
+            host.state().records = records.clone();
+            match life().log_in("p", &lun(0), &secret("another")).await {
+                Ok(_) => assert_eq!(password, PASSWORD),
+                Err(why) => {
+                    assert!(password != PASSWORD && why.contains("its own record"), "{why}")
+                }
+            }
+            life().log_out("p").await.unwrap();
+            assert!(host.sessions().is_empty());
+            assert_eq!(host.state().records, records);
+        });
+    }
+}
+
+#[test]
 fn a_failure_says_why_and_no_password_and_leaves_nothing() {
     for (password, fails, is_missing, expected) in [
         ("not sesame", None, false, "portal b:3260: iscsiadm --login failed: exit status 24"),
         (PASSWORD, Some(CHAP[1]), false, "does not take node.session.auth.password of the Secret"),
         (PASSWORD, Some("show"), false, "iscsiadm -o show failed: exit status 7"),
         (PASSWORD, None, true, "this host has no iscsiadm, which comes with open-iscsi"),
+        (
+            "sesame\nnode.startup = automatic",
+            None,
+            false,
+            "auth.password of secret chap has a control",
+        ),
         ("", None, false, "secret chap has no node.session.auth.password"),
     ] {
         with(async |host, life| {
@@ -185,7 +211,7 @@ fn a_failure_says_why_and_no_password_and_leaves_nothing() {
 
 #[test]
 fn the_first_ledger_is_read_and_written_as_it_was() {
-    const GOLDEN: &str = r#"{"version":1,"pods":{"u":{"volumes":["pv"],"disks":[[{"portal":"a:3260","iqn":"i","interface":"default"},3]]}},"begun":[{"portal":"a:3260","iqn":"i","interface":"default"}]}"#;
+    const GOLDEN: &str = r#"{"version":1,"pods":{"u":{"volumes":["pv"],"disks":[[{"portal":"a:3260","iqn":"i","interface":"default"},3]]}},"begun":[{"portal":"a:3260","iqn":"i","interface":"default"}],"recorded":[{"portal":"a:3260","iqn":"i","interface":"default"}]}"#;
     let read: Ledger = kactor_plugins::versioned::parse(Path::new("f"), GOLDEN.as_bytes()).unwrap();
     assert_eq!(kactor_plugins::versioned::print(&read).unwrap(), GOLDEN.as_bytes());
 }
