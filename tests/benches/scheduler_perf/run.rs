@@ -152,7 +152,7 @@ impl Run {
         let make = move |it: usize| template.node(first + it, &op);
         let created = create(&self.subject, &core("nodes"), n, make).await?;
         self.subject.keep_alive(&created.names);
-        self.subject.until_untainted().await?;
+        self.subject.until_settled().await?;
         self.n_nodes += n;
         Ok(())
     }

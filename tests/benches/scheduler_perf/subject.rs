@@ -134,14 +134,20 @@ impl Subject {
         self.own().map(Plane::hold)
     }
 
-    /// New nodes bear `not-ready` until kactor's controller has seen them; the peer is started without that plugin.
-    pub async fn until_untainted(&self) -> anyhow::Result<()> {
+    /// New nodes bear `not-ready` and have no range of addresses until kactor's controllers have seen them; the peer runs neither.
+    pub async fn until_settled(&self) -> anyhow::Result<()> {
         let Some(store) = self.store() else { return Ok(()) };
         let end = self.env.monotonic() + UNTAINTED_MAX;
-        let is_tainted = |node: &[u8]| String::from_utf8_lossy(node).contains(NOT_READY);
+        let is_new = |node: &[u8]| {
+            let node = String::from_utf8_lossy(node);
+            node.contains(NOT_READY) || !node.contains(r#""podCIDR":"#)
+        };
         let nodes = || store.range("//nodes/", None, usize::MAX, None).expect("it is the newest");
-        while nodes().items.iter().any(|it| is_tainted(&it.value.body)) {
-            anyhow::ensure!(self.env.monotonic() < end, "nodes still bear {NOT_READY}");
+        while nodes().items.iter().any(|it| is_new(&it.value.body)) {
+            anyhow::ensure!(
+                self.env.monotonic() < end,
+                "nodes bear {NOT_READY} or have no podCIDR"
+            );
             self.env.sleep(10 * PAUSE).await;
         }
         Ok(())
