@@ -1,11 +1,11 @@
-# A job in a thousand parts. Each pod finds the number of its part, 0 to 999, in JOB_COMPLETION_INDEX.
+# A job in two thousand parts. Each pod finds the number of its part, 0 to 1999, in JOB_COMPLETION_INDEX.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: batch
 spec:
   completionMode: Indexed
-  completions: 1000
+  completions: 2000
   parallelism: 100 # at a time; those for which no node has room wait
   backoffLimitPerIndex: 2 # a part that fails is tried again by itself
   maxFailedIndexes: 10 # with more the job ends: the fault is hardly theirs
@@ -17,7 +17,7 @@ spec:
       containers:
         - name: part
           image: busybox:1.36
-          command: ["sh", "-c", "echo part $JOB_COMPLETION_INDEX of 1000"]
+          command: ["sh", "-c", "echo part $JOB_COMPLETION_INDEX of 2000"]
           resources:
             requests:
               cpu: 100m

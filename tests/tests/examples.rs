@@ -160,7 +160,7 @@ fn a_web_service_has_more_pods_under_load() {
 }
 
 #[test]
-fn a_job_of_a_thousand_parts_completes_where_pods_pretend() {
+fn a_job_of_two_thousand_parts_completes_where_pods_pretend() {
     let mut cluster = Cluster::prepared(Runtime::Hollow);
     cluster.spawn_with(&["--hollow-nodes", "10"]);
     cluster.wait_ready();
@@ -172,15 +172,15 @@ fn a_job_of_a_thousand_parts_completes_where_pods_pretend() {
         kubectl.ok(&["patch", "--local", "--type=merge", "-f", &file, "-p", ends, "-o", "yaml"]);
     kubectl.give(&job);
     // However busy the machine is: patience begins anew while the job gets on.
-    for n_parts in (200..=1000).step_by(200) {
+    for n_parts in (200..=2000).step_by(200) {
         wait_until("more parts succeed", || {
             let told = kubectl.field("job/batch", ".status.succeeded");
             if told.parse().is_ok_and(|it: u32| it >= n_parts) { Ok(()) } else { Err(told) }
         });
     }
     kubectl.ok(&["wait", "--for=condition=Complete", "job/batch", "--timeout=100s"]);
-    assert_eq!(kubectl.field("job/batch", ".status.completedIndexes"), "0-999");
-    assert_eq!(kubectl.field("job/batch", ".status.succeeded"), "1000");
+    assert_eq!(kubectl.field("job/batch", ".status.completedIndexes"), "0-1999");
+    assert_eq!(kubectl.field("job/batch", ".status.succeeded"), "2000");
 }
 
 /// A pod on that node that says a line.
