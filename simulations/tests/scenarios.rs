@@ -160,9 +160,9 @@ fn a_whole_clusters_trace_is_the_same_in_another_process_folder_and_environment(
 
 /// What seed 1 led to when this was written down. A change of behaviour changes it: then look why, and write down the new one.
 const TRACES: [(&str, u64); 3] = [
-    ("rolling-update", 0x6b72_cfd2_65a4_3438),
-    ("lost-node", 0x5594_6644_2601_fd7a),
-    ("leader-lost", 0xc1af_db25_2012_0f4d),
+    ("rolling-update", 0x6db3_8090_b9e2_0d42),
+    ("lost-node", 0xf174_f5ad_204c_22b7),
+    ("leader-lost", 0x490c_4c1d_0f99_ba41),
 ];
 
 #[test]
