@@ -109,7 +109,8 @@ fn pods_of_two_hosts_of_a_dual_stack_cluster_reach_each_other_and_a_service_over
     // The service, which stands last, has IPv6 alone: its name leads nowhere else.
     kubectl.give(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
-    assert_eq!(kubectl.field("node/host-2", ".status.addresses[1].address"), own[1]);
+    let addresses = kubectl.field("node/host-2", ".status.addresses[*].address");
+    assert_eq!(addresses, format!("{} {} host-2", hosts.all()[1].address(), own[1]));
     let address = kubectl.field("pod/server", ".status.podIPs[1].ip");
     let service = kubectl.field("service/server", ".spec.clusterIP");
     assert!(address.starts_with("fd00:10:244:") && service.starts_with("fd00:10:96:"));

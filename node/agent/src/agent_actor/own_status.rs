@@ -5,10 +5,25 @@
 
 use kactor_protocol::node::{ApiVerb, Feed};
 use kactor_runtime::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{AGAIN, AgentActor};
 use crate::node_object;
+
+/// Addresses are merged by their type, so two of one type, as dual stack has them, must replace the list.
+fn patch_of(status: &Value, before: &Value) -> Value {
+    let has_two = |status: &Value| {
+        let addresses = status["addresses"].as_array().into_iter().flatten();
+        addresses.filter(|it| it["type"] == "InternalIP").count() > 1
+    };
+    let mut patch = json!({ "status": status });
+    if let Some(addresses) = patch["status"]["addresses"].as_array_mut()
+        && (has_two(status) || has_two(before))
+    {
+        addresses.push(json!({ "$patch": "replace" }));
+    }
+    patch
+}
 
 impl AgentActor {
     /// Says how the node is, unless the API has that. What changes during a write is said after it.
@@ -27,7 +42,8 @@ impl AgentActor {
         (self.is_publishing, self.is_overwritten) = (true, false);
         let name = self.host.config.node_name.clone();
         let target = self.node_target(Some("status"), Some(&name));
-        let patched = self.call(ApiVerb::StrategicPatch, target, &json!({ "status": status }));
+        let patch = patch_of(&status, &self.node_status);
+        let patched = self.call(ApiVerb::StrategicPatch, target, &patch);
         ctx.spawn(patched.into_actor(self).map(move |reply, actor, ctx| {
             actor.is_publishing = false;
             match reply {
