@@ -87,12 +87,6 @@ fn a_dual_stack_cluster_gives_out_both_families_also_after_a_start_without_flags
     let others = ["--pod-cidr", PODS, "--service-cidr", "10.96.0.0/16,fd00:1::/112"];
     let refused = process::run(cluster.up().args(others), "");
     assert!(!refused.is_ok() && refused.stderr.contains(SERVICES), "{}", refused.both());
-    // A restore into an empty folder leaves the state without that file.
-    let (kept, aside) = (cluster.data_dir().join("hosts.json"), cluster.folder().join("aside"));
-    std::fs::rename(&kept, &aside).expect("the networks are kept");
-    let refused = process::run(&mut cluster.up(), "");
-    assert!(!refused.is_ok() && refused.stderr.contains(SERVICES), "{}", refused.both());
-    std::fs::rename(&aside, &kept).expect("it was moved a moment ago");
     cluster.restart();
     let status = cluster.kactor(&["status", "-o", "json"]);
     assert!(status.stdout.contains(PODS) && status.stdout.contains(SERVICES), "{}", status.both());
@@ -104,6 +98,15 @@ fn a_dual_stack_cluster_gives_out_both_families_also_after_a_start_without_flags
     set_policy(&kubectl, "SingleStack");
     assert!(kubectl.refused(&["get", &second]).contains("NotFound"));
     assert_eq!(kubectl.field("service/plain", ".spec.ipFamilies[*]"), "IPv4");
+
+    // An empty folder does not know the networks of what is restored into it.
+    let file = cluster.folder().join("a.snapshot").display().to_string();
+    assert!(cluster.kactor(&["snapshot", "save", &file]).is_ok());
+    cluster.end(Signal::SIGTERM);
+    std::fs::remove_dir_all(cluster.data_dir()).expect("it is ours");
+    assert!(cluster.kactor(&["snapshot", "restore", &file, "--yes"]).is_ok());
+    let refused = process::run(&mut cluster.up(), "");
+    assert!(!refused.is_ok() && refused.stderr.contains(SERVICES), "{}", refused.both());
 }
 
 #[test]
