@@ -620,7 +620,7 @@ proptest! {
         }
         let all = sets.iter().fold(FieldSet::default(), |all, set| all.union(set));
         let named = typed::fields_of(deployment().root(), &bare(next.clone())).expect("sets");
-        let leaves = entries::without_stripped(&named);
+        let leaves = entries::without_stripped(named.clone());
         // A field that became empty is there without having been set by anyone.
         prop_assert!(leaves.difference(&all).paths().iter().all(|path| path == ".spec"), "{:?}", leaves.difference(&all).paths());
         prop_assert!(all.difference(&named).paths().iter().all(|path| !path.contains("replicas") && !path.contains("image")));
