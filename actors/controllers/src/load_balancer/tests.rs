@@ -167,7 +167,7 @@ fn another_controller_has_the_services_to_itself() {
 }
 
 const BOTH: &str = r#".spec.type=LoadBalancer .spec.ipFamilies=["IPv4","IPv6"]"#;
-const SIX: &str = r#".spec.type=LoadBalancer .spec.ipFamilies=["IPv6"]"#;
+const SIX: &str = r#".spec.type=LoadBalancer .spec.ipFamilies=["IPv6"] .spec.clusterIP=fd01::7"#;
 
 #[test]
 fn a_pool_gives_an_address_of_each_family_or_says_which_it_lacks() {
